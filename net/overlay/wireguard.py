@@ -6,25 +6,17 @@ sent to other hosts: never in the clear.
 
 from __future__ import annotations
 
-import errno
 import logging
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
 
-from net import ipv6_support
 from net.addresses import wireguard_interfaces
 from net.differences import DEVICE, Difference
-from net.errors import KernelRefused, NetworkError
+from net.errors import NetworkError
 from net.model import DesiredNetwork
-from net.netlink import addresses, links, tunnels
-from net.netlink.addresses import SCOPE_GLOBAL, Address
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
-from net.netlink.tunnels import Link
-from net.overlay.wireguard_go import UserSpace
-from net.overlay.wireguard_kernel import InKernel
 from net.overlay.wireguard_keys import WireGuardKeys
+from net.overlay.wireguard_links import Implementation, WireGuardLinks
 from net.overlay.wireguard_plan import (
     Device,
     Observed,
@@ -38,21 +30,6 @@ from net.overlay.wireguard_plan import (
 log = logging.getLogger(__name__)
 
 GREET_KEEPALIVE_SECONDS = 25
-
-
-class Implementation(Protocol):
-    """The kernel's WireGuard or wireguard-go. Every method but `observe` raises NetworkError."""
-
-    kind: str  # of the link
-
-    def make(self, name: str) -> None: ...
-    def observe(self, name: str) -> Observed | None: ...
-    def set_identity(self, name: str, private_key: bytes, port: int) -> None: ...
-    def set_peers(
-        self, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0
-    ) -> None: ...
-    def came_up(self, name: str, port: int) -> None: ...
-    def remove(self, name: str) -> None: ...
 
 
 @dataclass
@@ -76,15 +53,12 @@ class WireGuard:
         self.with_endpoints: Container[str] = ()  # node ids of the hosts that this one knows an endpoint on
         self._prefix = prefix
         self._keys = keys
-        self._netlink = Netlink(PROTOCOL_ROUTE)
-        self._in_kernel = InKernel()
-        self._user_space = UserSpace(run_folder)
+        self._links = WireGuardLinks(run_folder)
         self._known: dict[str, _Known] = {}
         self._looked_for_left = False
 
     def close(self) -> None:
-        self._netlink.close()
-        self._in_kernel.close()
+        self._links.close()
 
     def public_keys(self) -> dict[int, bytes]:
         """By epoch, of the devices that are ready to receive. Any thread may ask, also during another call."""
@@ -140,13 +114,9 @@ class WireGuard:
 
     def _mend(self, device: Device, mtu_bytes: int) -> tuple[_Known, list[str]]:
         words = []
-        link, observed, implementation = self._observe(device.name)
-        if link is None or observed is None or implementation is None:
+        link, observed, implementation, made = self._links.ensure(device.name)
+        if made:
             self._known.pop(device.name, None)
-            implementation = self._make(device.name)
-            link, observed, _ = self._observe(device.name)
-            if link is None or observed is None:
-                raise NetworkError(f"WireGuard device {device.name} vanished while it was made")
             words.append("it was missing")
         private_key = self._keys.private(device.epoch)
         if (observed.private_key, observed.port) != (private_key, device.port):
@@ -154,7 +124,7 @@ class WireGuard:
             observed = observed._replace(peers={} if observed.private_key != private_key else observed.peers)
             self._known.pop(device.name, None)
             words.append(f"it did not have the key of epoch {device.epoch} and port {device.port}")
-        words += self._mend_link(link, device.inner, mtu_bytes)
+        words += self._links.mend(link, device.inner, mtu_bytes)
         known = self._known.get(device.name)
         if known is None or known.number != link.number:
             implementation.came_up(device.name, device.port)
@@ -165,31 +135,6 @@ class WireGuard:
         self._calm(device.name, known)
         self._drop(device, known, observed)
         return known, words
-
-    def _mend_link(self, link: Link, inner: str, mtu_bytes: int) -> list[str]:
-        words = []
-        present = {
-            address
-            for answer in self._netlink.dump(addresses.list_addresses(link.number))
-            if (address := addresses.read_address(answer)) is not None and address.device == link.number
-        }
-        settings = {links.CONF_REVERSE_PATH_FILTER: _reverse_path_filter()}
-        present_filter = link.settings.get(links.CONF_REVERSE_PATH_FILTER)
-        down = not link.up or link.mtu_bytes != mtu_bytes
-        if down or present_filter not in (*settings.values(), links.LOOSE_FILTER):
-            if ipv6_support.is_there():
-                self._netlink.ask(links.without_ipv6_address(link.number, link.name))
-            self._netlink.ask(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
-            words.append(
-                f"it was not up with an MTU of {mtu_bytes} bytes" if down else f"rp_filter was {present_filter}"
-            )
-        if ":" in inner:
-            ipv6_support.turn_on(link.name)
-        wanted = Address(inner, SCOPE_GLOBAL, link.number)
-        if wanted not in present:
-            self._netlink.ask(addresses.new_address(wanted))
-            words.append(f"it did not have the address {inner}")
-        return words
 
     def _tell(self, device: Device, known: _Known, *, in_use: bool) -> None:
         """Tells the device of hosts that came or went, and greets new ones.
@@ -226,43 +171,6 @@ class WireGuard:
             known.implementation.set_peers(name, still, ())
         known.greeted = []
 
-    def _observe(self, name: str) -> tuple[Link | None, Observed | None, Implementation | None]:
-        answer = self._netlink.get(links.get_link(name))
-        if answer is None:
-            return None, None, None
-        link = tunnels.read_link(answer)
-        by_kind: dict[str, Implementation] = {each.kind: each for each in (self._in_kernel, self._user_space)}
-        implementation = by_kind.get(link.kind)
-        if implementation is None:
-            raise NetworkError(f"make WireGuard device {name}: there is a device {name} of kind {link.kind}; remove it")
-        return link, implementation.observe(name), implementation
-
-    def _make(self, name: str) -> Implementation:
-        self._remove(name)
-        try:
-            self._in_kernel.make(name)
-        except KernelRefused as error:
-            if error.code not in (errno.EOPNOTSUPP, errno.ENOTSUP):
-                raise
-        else:
-            return self._in_kernel
-        lacking = self._user_space.lacking()
-        if lacking:
-            raise NetworkError(f"this kernel has no WireGuard, and {lacking}")
-        self._user_space.make(name)
-        return self._user_space
-
     def _remove(self, name: str) -> None:
         self._known.pop(name, None)
-        self._user_space.remove(name)
-        answer = self._netlink.get(links.get_link(name))
-        if answer is not None and tunnels.read_link(answer).kind in (self._in_kernel.kind, self._user_space.kind):
-            for _, error in self._netlink.ask_all([links.delete_link(tunnels.read_link(answer).number, name)]):
-                if error.code != errno.ENODEV:
-                    raise error
-
-
-def _reverse_path_filter() -> int:
-    """While keys change, packets come in by one device and leave by the other (see net/overlay/device.py)."""
-    everyone = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
-    return 0 if everyone == "0" else 2
+        self._links.remove(name)
