@@ -29,3 +29,10 @@ def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:
             f"{what} need feature level {level}, the cluster is at {present}: upgrade "
             "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
         )
+
+
+def require_public_addresses(daemon: Cluster, address: str) -> None:
+    """Of this host's own fairwayd, where an `address` is given."""
+    asked = "--public-address"
+    if address and daemon.ask_local(asked).Status(control_pb2.LocalStatusRequest()).feature_level < SITES_LEVEL:
+        raise CommandFailed(asked, "this host's fairwayd is too old for it: upgrade fairway, and restart fairwayd")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -24,6 +24,9 @@ from daemon.identity.own_renewal import renew_from_disk
 from daemon.identity.tls import NodeTls
 from daemon.leader.leadership import Leadership
 from daemon.machine import Machine
+from daemon.paths.directory import Paths
+from daemon.paths.roster import load_roster
+from daemon.paths.tunnel_agent import TunnelAgent
 from daemon.rotation.resealing import check_seals
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import CONTROL, HOST, methods_of
@@ -56,6 +59,8 @@ class ClusterHost:
         self._machine = machine
         self._tls = NodeTls(identity)
         self._view = HostView()
+        roster = load_roster(identity.folder, identity.cluster_id)
+        self._paths = Paths(identity.cluster_id, identity.node_id, self._view, roster)
         self._places = Places(config, identity, self._view, machine.sockets)
 
     async def run(
@@ -66,10 +71,13 @@ class ClusterHost:
         identity = self._identity
         async with trio.open_nursery() as nursery:
             peers = self._machine.peers(self._tls)
+            peers.address_of = self._paths.address_of
+            tunnel = TunnelAgent(identity, self._paths, self._machine.site_tunnel)
+            await nursery.start(tunnel.run)
             voter = await self._start_member(nursery, peers, first) if identity.membership.voter else None
             if first is not None:
                 identity.save()
-            parts = Parts(self._config, self._machine, identity, self._view, self._places, peers, voter)
+            parts = Parts(self._config, self._machine, identity, self._view, self._places, peers, voter, tunnel)
             await nursery.start(parts.runtime.run)
             await nursery.start(parts.network.run)
             features = [feature for features_of in FEATURES for feature in features_of(parts)]
@@ -87,6 +95,7 @@ class ClusterHost:
             await parts.agent.stop_all()
             await parts.proxy.remove()
             await parts.network.remove()
+            await tunnel.remove()
             nursery.cancel_scope.cancel()
         await unmount_all(parts.keeper.host.holds)
         return True
@@ -99,6 +108,7 @@ class ClusterHost:
             if node.node_id != identity.node_id
         ]
         settings = raft_settings(config, identity, first is not None, self._places.own_address())
+        settings = replace(settings, address_of=self._paths.address_of)
         await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
         member = self._machine.consensus(settings, known, self._tls)
         await nursery.start(member.run)
@@ -115,6 +125,7 @@ class ClusterHost:
             config.garbage.image_keep_days,
             self._machine.sockets,
             partial(check_seals, identity),
+            self._paths.address_of,
         )
         return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
 

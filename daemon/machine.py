@@ -27,6 +27,7 @@ from daemon.volumes.renewing import RenewalThread
 from daemon.web_page.process import serve_page
 from net.network import Network
 from net.overlay.floating import FloatingAddresses
+from net.overlay.site_tunnel import SiteTunnel
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from net.proxy.proxy import Proxy
@@ -69,6 +70,9 @@ class Machine:
             (config.api.port, config.raft.port, config.join.port),
             on_note,
         )
+
+    def site_tunnel(self) -> SiteTunnel:
+        return SiteTunnel(self._config.network.interface_prefix, self._config.host.run_folder)
 
     def floating_addresses(self) -> FloatingAddresses:
         return FloatingAddresses()

@@ -43,6 +43,11 @@ class Place:
     kind: str = PUBLIC
     public_address: str = ""  # that other sites see
 
+    @property
+    def inbound(self) -> str:
+        """At which other sites reach it; empty: they do not."""
+        return "" if self.kind == HOME else self.public_address
+
 
 def form(
     cluster: str, places: Sequence[Place], check: Callable[[], None], progress: Callable[[str], None]
@@ -53,19 +58,24 @@ def form(
     """
     first, *others = sorted(places, key=lambda place: place.kind == HOME)
     one_site = all(place.zone == first.zone for place in others)
+    if not one_site and first.kind == HOME:
+        raise LabError("sites behind home routers cannot reach each other: add a site of kind public or nat")
     lan = str(ipaddress.ip_interface(f"{first.address}/24").network) if first.zone else UNDERLAY_CIDR
     network = objects_pb2.NetworkSettings(trusted_cidrs=[lan] if one_site else [])
     for place in places:
         wait_for_daemon(place.socket, place.host, check)
     progress("fairwayd answers on every host")
     formed, voter_token, worker_token = initialise(
-        first.socket, cluster, first.host, first.address, network, first.zone
+        first.socket, cluster, first.host, first.address, network, first.zone, "" if one_site else first.inbound
     )
     progress(f"{first.host} made the cluster")
     for position, place in enumerate(others, start=2):
         voter = position <= VOTER_COUNT_MAX and (one_site or place.kind != HOME)
         token = voter_token if voter else worker_token
-        join(place.socket, place.host, place.address, first.address, token, place.zone)
+        voter_address = first.address if place.zone == first.zone else first.public_address
+        join(
+            place.socket, place.host, place.address, voter_address, token, place.zone, "" if one_site else place.inbound
+        )
         progress(f"{place.host} joined{'' if voter else ' as a worker'}")
     wait_until_ready(first.socket, len(places))
     progress(f"all {len(places)} hosts are ready" if others else "it is ready")
@@ -95,6 +105,7 @@ def initialise(
     address: str,
     network: objects_pb2.NetworkSettings | None = None,
     zone: str = "",
+    public_address: str = "",
 ) -> tuple[FormedCluster, str, str]:
     """`fairway init` on the first host; also the tokens for voters and for workers. Without `network`, the underlay
     is trusted."""
@@ -104,6 +115,7 @@ def initialise(
         address=address,
         network=network or objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR]),
         labels=_labels(zone),
+        public_address=public_address,
     )
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:
@@ -120,10 +132,17 @@ def initialise(
     return formed, reply.voter_token, reply.worker_token
 
 
-def join(socket: Path, host: str, address: str, first_address: str, token: str, zone: str = "") -> None:
+def join(
+    socket: Path, host: str, address: str, first_address: str, token: str, zone: str = "", public_address: str = ""
+) -> None:
     """`fairway join` on another host. One that is refused for want of a majority is tried again."""
     request = control_pb2.JoinClusterRequest(
-        address=first_address, token=token, node_name=host, advertise_address=address, labels=_labels(zone)
+        address=first_address,
+        token=token,
+        node_name=host,
+        advertise_address=address,
+        labels=_labels(zone),
+        public_address=public_address,
     )
     deadline = time.monotonic() + CALL_TIMEOUT_SECONDS
     with grpc.insecure_channel(f"unix:{socket}") as channel:

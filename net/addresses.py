@@ -77,6 +77,11 @@ def tunnel_interface(prefix: str) -> str:
     return f"{prefix}x0"
 
 
+def site_interface(prefix: str) -> str:
+    """The tunnel between sites. What other programs' firewalls let pass for the VXLAN device covers it too."""
+    return f"{prefix}x1"
+
+
 def wireguard_interfaces(prefix: str) -> tuple[str, str]:
     """The devices of even and of odd epochs."""
     return f"{prefix}w0", f"{prefix}w1"

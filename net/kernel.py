@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from net.addresses import ipv6_of, tunnel_interface
+from net.addresses import ipv6_of, site_interface, tunnel_interface
 from net.conntrack.connections import Connections
 from net.conntrack.policy import cut_forbidden
 from net.conntrack.untranslated import forget_untranslated, publishes_datagrams
@@ -44,7 +44,7 @@ class Kernel:
         self.wireguard = WireGuard(prefix, WireGuardKeys(state_file.parent / "identity/wireguard"), run_folder)
         self._nftables = Nftables(table_name(prefix))
         self._connections = Connections()
-        self._plan = RulesetPlan(tunnel, f"{prefix}t*", f"{prefix}w*", ports)
+        self._plan = RulesetPlan(tunnel, f"{prefix}t*", f"{prefix}w*", ports, site_interface(prefix))
         self.firewalls = OtherFirewalls(prefix)
         self._generation = -1  # of nftables after our last transaction; -1: compare with the kernel first
         self._overlay_known = False
@@ -72,7 +72,7 @@ class Kernel:
         steps = self._plan.advance(desired, index, change)
         if change.hosts or change.settings or not self._overlay_known:
             self._overlay_known = False
-            self._forwarding.turn_on(ipv6=bool(desired.config.ipv6_prefix))
+            self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
             self._apply_overlay(desired, compare=change.settings)
             self._overlay_known = True
         # What another task has by now is forgotten before anybody is sent there: its connections are not the old one's.
@@ -99,7 +99,7 @@ class Kernel:
     def check(self, desired: DesiredNetwork) -> list[str]:
         """Compares the kernel with the desired state and repairs it; returns the differences, in words."""
         found: list[str] = []
-        off = self._forwarding.turn_on(ipv6=bool(desired.config.ipv6_prefix))
+        off = self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
         found += of_kind(FORWARDING, (f"{family} forwarding was off" for family in off))
         found += self._apply_overlay(desired, compare=True)
         self._overlay_known = True
@@ -145,7 +145,7 @@ class Kernel:
 
     def _apply_overlay(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
         """What is sent by is there before the overlay uses it, and what it used goes after that."""
-        mtu_bytes = partial(self.overlay.underlay_mtu_bytes, desired.local.address)
+        mtu_bytes = partial(self.overlay.underlay_mtu_bytes, desired)
         found: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
         self.overlay.wireguard = self.wireguard.number(desired.config.encryption.sending)
         found += self.overlay.apply(desired, compare=compare)
@@ -179,6 +179,11 @@ class Kernel:
         expected = _next_generation(before) if change else before
         self._generation = after if after == expected else 0
         return change
+
+
+def _forwards_ipv6(desired: DesiredNetwork) -> bool:
+    """For tasks, or as a relay between sites."""
+    return bool(desired.config.ipv6_prefix) or ":" in desired.local.public_address
 
 
 def _of_both(ipv6_prefix: str, addresses: list[str]) -> list[str]:

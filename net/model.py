@@ -54,6 +54,7 @@ class NetworkConfig:
     encryption: Encryption = Encryption()
     metadata_service: bool = False  # of the cloud that the host runs in: whether its tasks reach it
     strict: bool = False  # the cluster was created with `init --strict`
+    stretched: bool = False  # zones are sites, with a tunnel between them (proto/rules/paths.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,7 @@ class Host:
 
     node_id: str
     name: str
-    address: str  # on the underlay
+    address: str  # on the underlay; of a host in another site, inside the tunnel between sites
     block: str  # of its tasks' addresses
     tunnel_address: str  # the first address of its block
     tunnel_mac: str
@@ -72,6 +73,8 @@ class Host:
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
     daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
     partial: bool = False  # it knows only the endpoints that it needs: an address that it does not know may be a task's
+    far: bool = False  # it is in another site than the local host
+    public_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

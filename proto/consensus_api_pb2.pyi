@@ -262,12 +262,15 @@ class RestoreRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     PLAN_ONLY_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     sealing_key: _builtins.bytes
     node_name: _builtins.str
     address: _builtins.str
     plan_only: _builtins.bool
     """checks everything, changes nothing"""
+    public_address: _builtins.str
+    """ADDRESS[:PORT]; empty: that of fairwayd.toml, or of the node that it replaces"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -279,10 +282,11 @@ class RestoreRequest(_message.Message):
         address: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         plan_only: _builtins.bool = ...,
+        public_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "sealing_key", b"sealing_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "public_address", b"public_address", "sealing_key", b"sealing_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from proto.rules.paths import AddressOf, as_given
 from raft.features import FEATURE_LEVEL
 
 
@@ -28,6 +29,7 @@ class RaftSettings:
     port: int
     bootstrap: bool = False  # first member of a new cluster; without effect where there is state already
     advertise_address: str = ""  # where the others reach this member; empty: where they see it come from
+    address_of: AddressOf = as_given  # where this member dials one that has this address; called in its thread
     feature_level: int = FEATURE_LEVEL  # that this build knows; another number only in tests
 
     heartbeat_ms: int = 100

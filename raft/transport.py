@@ -215,7 +215,7 @@ class Transport:
     async def _dial(self, peer: Peer) -> Line:
         """Raises one of NOT_REACHED: ValueError if another member answers at that address."""
         with trio.fail_after(self._settings.connect_ms_max / 1000):
-            plain = await self._system.connect(peer.address, peer.port)
+            plain = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
             line = await self._system.secure(plain, self._tls, self._settings, server_side=False)
         try:
             found = self._tls.peer_node_id(line.certificate_der())

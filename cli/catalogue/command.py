@@ -78,6 +78,12 @@ ALL_TENANTS = flag("-A", "--all-tenants", help="include all tenants that you can
 DETACH = flag("-d", "--detach", help="return immediately instead of waiting for the result")
 TIMEOUT = option("--timeout", metavar="DURATION", default="10m", help="stop waiting after this long (default 10m)")
 LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")
+PUBLIC_ADDRESS = option(
+    "--public-address",
+    metavar="ADDRESS[:PORT]",
+    default="",
+    help="address at which hosts of other zones reach this one; with join, 'auto' takes the one that the voter sees",
+)
 NAME = option(
     "--name",
     metavar="APP",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import LABEL, OUTPUT, Command, flag, option
+from cli.catalogue.command import LABEL, OUTPUT, PUBLIC_ADDRESS, Command, flag, option
 
 _BACKUP_FILE = option("file", metavar="FILE", help="the backup file")
 _PLAN = flag("--plan", help="only show what would be kept and what would be lost")
@@ -77,6 +77,7 @@ STATE: tuple[Command, ...] = (
             option("--passphrase-file", metavar="FILE", required=True, help="file with the passphrase of the backup"),
             option("--name", default="", help="name of this host (default: its host name)"),
             option("--address", default="", help="address at which other hosts reach this one"),
+            PUBLIC_ADDRESS,
             LABEL,
             flag("--no-context", help="do not store the operator's certificate in a context"),
             _PLAN,

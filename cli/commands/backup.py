@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
+from cli.feature_level import require_public_addresses
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
@@ -116,7 +117,9 @@ def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) 
         address=options.address,
         labels=labels_of(options.label),
         plan_only=plan_only,
+        public_address=options.public_address,
     )
+    require_public_addresses(connect_local(options), options.public_address)
     return connect_local(options).ask_local(asked).Restore(_messages(first, options.file), timeout=CALL_SECONDS_MAX)
 
 

@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 
+from cli.feature_level import require_public_addresses
 from cli import contexts
 from cli.commands.alerts import firing, print_firing
 from cli.commands.doctor import warn_about_host
@@ -32,6 +33,7 @@ def init(options: argparse.Namespace) -> int:
         cluster_name=options.name,
         node_name=options.node_name,
         address=options.address,
+        public_address=options.public_address,
         network=objects_pb2.NetworkSettings(
             host_pool=options.address_pool,
             vip_pool=options.vip_pool,
@@ -44,6 +46,7 @@ def init(options: argparse.Namespace) -> int:
         strict=options.strict,
     )
     daemon = connect_local(options)
+    require_public_addresses(daemon, options.public_address)
     warn_about_host(daemon)
     reply = daemon.ask_local("make a cluster").Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.strict and reply.voter_token:
@@ -64,6 +67,8 @@ def init(options: argparse.Namespace) -> int:
         )
     else:
         print("To add a host, create a token for it: fairway token create --role voter (or worker)")
+    if options.public_address:
+        print("Give each host its site too, with --label zone=NAME, and with --public-address if it has one.")
     if context:
         print(
             f"The context {context} is stored here. To copy it to another machine, "
@@ -99,9 +104,11 @@ def join(options: argparse.Namespace) -> int:
         token=token,
         node_name=options.name,
         advertise_address=options.advertise,
+        public_address=options.public_address,
         labels=labels_of(options.label),
     )
     daemon = connect_local(options)
+    require_public_addresses(daemon, options.public_address)
     warn_about_host(daemon)
     reply = daemon.ask_local(f"join the cluster at {options.address}").Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.output == "json":

@@ -7,6 +7,8 @@ import sys
 import time
 from collections.abc import Sequence
 
+from cli.feature_level import SITES_LEVEL, require_level
+from proto.rules.paths import is_stretched, public_place
 from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
@@ -65,7 +67,7 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             state_words(node),
             role_words(view),
             str(view.task_count),
-            node.address,
+            f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
             f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
             f"{words.size(view.memory_reserved_bytes)}/{words.size(description.memory_bytes)}",
             words.age(node.meta.created_unix_ms, now),
@@ -138,6 +140,7 @@ def show(options: argparse.Namespace) -> int:
         ("Role", role_words(view)),
         ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
+        ("Public", public_place(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
         ("CPU", _used(words.cores(view.cpu_reserved_millis), words.cores(description.cpu_millis))),
         ("Memory", _used(words.size(view.memory_reserved_bytes), words.size(description.memory_bytes))),
@@ -255,7 +258,7 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def label(options: argparse.Namespace) -> int:
-    request = control_pb2.UpdateNodeRequest(node=options.node)
+    request = control_pb2.UpdateNodeRequest(node=options.node, force=options.force)
     for text in options.labels:
         name, equals, value = text.partition("=")
         if equals and name:
@@ -270,6 +273,17 @@ def label(options: argparse.Namespace) -> int:
     reply = connect(options, all_tenants=True).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
     return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
+
+
+def public_address(options: argparse.Namespace) -> int:
+    cluster, asked = connect(options, all_tenants=True), f"set the public address of {options.node}"
+    require_level(cluster, asked, SITES_LEVEL, "public addresses")
+    address = "" if options.address == "none" else options.address
+    request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)
+    node = cluster.ask(asked, repeatable=True).UpdateNode(request).node
+    if address and not is_stretched(cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster):
+        output.warn("zones keep using private addresses until every voter has a public one")
+    return _changed(options, node, f"has the public address {public_place(node)}" if address else "has no public address")
 
 
 def _set_availability(

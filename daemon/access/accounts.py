@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from copy import deepcopy
 
 from daemon.access.host_powers import strictness_warnings
@@ -172,12 +172,14 @@ def _plan_free_name(
     return builder.delete(holder) if holder.meta.id else builder
 
 
-def voters_of(store: Store) -> list[api.VoterAddress]:
+def voters_of(
+    store: Store, address: Callable[[objects.Node], str] = lambda node: node.public_address or node.address
+) -> list[api.VoterAddress]:
     """Hosts with a join port; first those that are up and have a vote."""
     nodes = [node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER and node.join_port]
     nodes.sort(key=lambda node: (node.state != objects.NODE_STATE_READY, not node.voter, node.meta.name))
     return [
-        api.VoterAddress(host=node.address, api_port=node.api_port, join_port=node.join_port)
+        api.VoterAddress(host=address(node), api_port=node.api_port, join_port=node.join_port)
         for node in nodes[: tickets.ADDRESSES_MAX]
     ]
 

@@ -17,6 +17,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
 from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
 
 
 def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Collection[str]) -> bool:
@@ -31,7 +32,13 @@ class Failsafe:
     """Asks the voters. `leader_of` returns the id of the leader that a voter follows, empty for none, and None where
     its daemon fails to answer."""
 
-    def __init__(self, leader_of: Callable[[objects.Node], Awaitable[str | None]], sockets: Sockets) -> None:
+    def __init__(
+        self,
+        leader_of: Callable[[objects.Node], Awaitable[str | None]],
+        sockets: Sockets,
+        address_of: AddressOf = as_given,
+    ) -> None:
+        self._address_of = address_of
         self._sockets = sockets
         self._leader_of = leader_of
         self._leaders: dict[str, str] = {}  # by voter: its last answer counts while it is too slow for another
@@ -44,7 +51,7 @@ class Failsafe:
         reached: set[str] = set()
 
         async def knock(voter: objects.Node) -> None:
-            if await self._sockets.answers(voter.address, voter.api_port, timeout_s):
+            if await self._sockets.answers(self._address_of(voter.meta.id, voter.address), voter.api_port, timeout_s):
                 reached.add(voter.meta.id)
 
         async def ask(voter: objects.Node) -> None:

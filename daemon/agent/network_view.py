@@ -20,6 +20,7 @@ from net import model
 from net.keyed import Keyed
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem
+from proto.rules.paths import Path, is_stretched, path_between, site_address, zone_of
 
 T = TypeVar("T")
 
@@ -65,7 +66,8 @@ class NetworkView:
         self._versions: dict[str, int] = {}
         self._http = HttpServices()
         self._calls = RegionCalls(node_id)
-        self._hosts = _Many[model.Host]("node", model.HOST_KEY, lambda item: _host(item.node, item.partial))
+        self._site: str | None = None  # this host's zone, in a stretched cluster
+        self._hosts = self._hosts_from(None)
         self._frontends = _Many[model.Frontend]("frontend", model.FRONTEND_KEY, lambda e: frontend_value(e.frontend))
         self._endpoints = _Many[model.Endpoint]("endpoint", model.ENDPOINT_KEY, lambda item: _endpoint(item.endpoint))
         self._networks = _Many[model.NetworkInfo]("network", model.NETWORK_KEY, lambda item: _network(item.network))
@@ -73,6 +75,9 @@ class NetworkView:
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
         """None while the cluster or this host's own node is not known."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
+        own = view.node(self._node_id) if clusters and clusters[0].stretched else None
+        if (site := zone_of(own) if own is not None else None) != self._site:
+            self._site, self._hosts = site, self._hosts_from(own)
         hosts = self._hosts.of(view)
         local = hosts.get(self._node_id)
         if not clusters or local is None:
@@ -93,6 +98,11 @@ class NetworkView:
             regions=self._calls.regions,
             floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
         )
+
+    @staticmethod
+    def _hosts_from(own: objects.Node | None) -> _Many[model.Host]:
+        """`own`: this host, in a stretched cluster."""
+        return _Many("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
 
     def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
         version = view.version(kind)
@@ -151,14 +161,21 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
         ipv6_prefix=settings.ipv6_prefix,
         metadata_service=metadata_service,
         strict=cluster.strict,
+        stretched=is_stretched(cluster),
     )
 
 
-def _host(node: objects.Node, partial: bool) -> model.Host | None:
+def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.Host | None:
     """None where it has no place in the network, or none that can be read: the others' goes on without it."""
     address = _readable(node.address)
     if not node.network.block or not address:
         return None
+    others = [each for each in map(_readable, node.description.addresses) if each not in ("", address)]
+    far = own is not None and path_between(own, node, True) is not Path.DIRECT
+    if far:  # its private addresses may be those of other machines here
+        address, others = site_address(node), []
+    elif own is not None and node.meta.id == own.meta.id:
+        others.append(site_address(node))
     return model.Host(
         node_id=node.meta.id,
         name=node.meta.name,
@@ -169,9 +186,11 @@ def _host(node: objects.Node, partial: bool) -> model.Host | None:
         ordinal=node.network.ordinal,
         zone=node.meta.labels.get("zone", ""),
         keys=tuple((key.epoch, key.public_key) for key in node.network.keys),
-        other_addresses=tuple(each for each in map(_readable, node.description.addresses) if each not in ("", address)),
+        other_addresses=tuple(others),
         daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
         partial=partial,
+        far=far,
+        public_address=_readable(node.public_address),
     )
 
 

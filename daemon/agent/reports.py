@@ -18,7 +18,8 @@ from raft.features import FEATURE_LEVEL
 class Reports:
     """The newest status of every task, and which of them the leader has not been sent in this session."""
 
-    def __init__(self) -> None:
+    def __init__(self, site_key: bytes = b"") -> None:
+        self._site_key = site_key
         self.network_revision = 0
         self.proxy_revision: int | None = None  # None: there is no proxy
         self._kernel_revision = 0
@@ -200,6 +201,7 @@ class Reports:
             images=self._images,
             images_changed=True,
             address=address,
+            site_key=self._site_key,
             life=self._life,
             conditions=self._all_conditions(),
             conditions_changed=bool(self._conditions),

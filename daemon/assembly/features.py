@@ -70,6 +70,7 @@ from daemon.api.host.volumes import VolumesApi
 from daemon.assembly.feature import Feature
 from daemon.assembly.metrics import metrics
 from daemon.assembly.parts import Parts
+from daemon.assembly.paths import paths
 from daemon.assembly.summaries import summaries
 from daemon.audit.calls import audited
 from daemon.audit.exchanges import recorded
@@ -143,7 +144,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
             "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
         },
         followers=[link.forwarder.leader_heard],
-        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved)],
+        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.paths)],
     )
     if voter is not None:
         yield Feature(
@@ -201,12 +202,15 @@ def joining(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
 
+    def reached(node: objects.Node) -> str:
+        return parts.paths.address_of(node.meta.id, node.address)
+
     def place() -> LeaderPlace | None:
         leader = voter.leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None
-        return LeaderPlace(node.meta.id, node.address, node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
+        return LeaderPlace(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(
@@ -219,7 +223,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_genuine(voter.store, request),
         is_voter=lambda address: any(
-            node.address == address for node in voter.store.table(objects.Node).where(has_voter_role)
+            reached(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),
     )
     settings = parts.config.join
@@ -437,6 +441,7 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     audit,  # first, so that it records the refusals of the others
+    paths,
     membership,
     rotation,
     description,

@@ -15,6 +15,7 @@ from daemon.api.leader_proxy import Forwarder
 from daemon.assembly.places import Places
 from daemon.config.sections import Config
 from daemon.context import VoterContext
+from daemon.paths.directory import Paths
 from daemon.rpc.peers import Peers
 from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
 from net.probes.socket import ProbeSocket
@@ -30,6 +31,7 @@ class LeaderLink:
         datagrams: ProbeSocket,
         places: Places,
         voter: VoterContext | None,
+        paths: Paths,
     ) -> None:
         self._node_id = node_id
         self._peers = peers
@@ -43,11 +45,12 @@ class LeaderLink:
             peers,
             self._open_line,
             self._known,
-            places.voters,
+            lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.witnesses())],
             self._wait_changed,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,
             lambda: agent.view.count("node") if voter is None or not voter.has_vote else 0,
+            paths.learn_relay,
         )
         self.forwarder = Forwarder(
             lambda: voter is not None and voter.leadership.current is not None,
@@ -80,7 +83,7 @@ class LeaderLink:
         if self._voter is not None and to.node_id == self._node_id:
             return OwnLine(self._voter.serve_own_session, self._voter.leadership.answer_pulse)
         stub: Any = self._peers.host(to.node_id, to.address, to.api_port)
-        return RemoteLine(stub.Session(), self._datagrams, to.address)
+        return RemoteLine(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
 
 
 async def _then_cancel(wait: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:

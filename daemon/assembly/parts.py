@@ -44,6 +44,7 @@ from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.own_renewal import is_out_of_date, sign_own
 from daemon.identity.renewal import Renewal
+from daemon.identity.site_key import public_site_key
 from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
@@ -52,6 +53,7 @@ from daemon.machine import Machine
 from daemon.observe.event_archive import EventArchive
 from daemon.observe.event_log import EventLog
 from daemon.observe.metrics import Registry
+from daemon.paths.tunnel_agent import TunnelAgent
 from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
 from daemon.regions.exchange import Exchange as RegionExchange
@@ -81,10 +83,12 @@ class Parts:
         places: Places,
         peers: Peers,
         voter: VoterContext | None,
+        tunnel: TunnelAgent,
     ) -> None:
         self.config, self.machine, self.identity = config, machine, identity
         self.view, self.places, self.peers, self.voter = view, places, peers, voter
-        self.reports = reports = Reports()
+        self.tunnel, self.paths = tunnel, tunnel.paths
+        self.reports = reports = Reports(public_site_key(identity.key))
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
@@ -113,7 +117,7 @@ class Parts:
             self.pulls = ImagePulls(voter, runtime.images, intake, images.changed)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
-        failsafe = Failsafe(partial(leader_of, peers), machine.sockets)
+        failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -136,7 +140,7 @@ class Parts:
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
         )
-        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter)
+        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
@@ -158,6 +162,8 @@ class Parts:
             places.own_address,
             lambda: link.connection.connected,
             lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
+            tunnel,
+            config,
         )
         self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
         self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
@@ -208,7 +214,7 @@ class Parts:
                 own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)
             return await renew_by_join_port(
-                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets
+                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets, self.peers.address_of
             )
         to = self.link.leader()
         if to is None:

@@ -50,7 +50,8 @@ def restore_plan(
         plan.kept.append("Its volumes. Their tasks wait until the data are found on a host that has joined.")
     if others:
         plan.next.append(
-            f"{_names(others)}: on each host that still exists run `fairway join {node.address} --token TOKEN` "
+            f"{_names(others)}: on each host that still exists run "
+            f"`fairway join {node.public_address or node.address} --token TOKEN` "
             "(`fairway token create`); remove the others with `fairway node rm --force NAME`."
         )
     plan.next.append("Load images again that no joined host has: `fairway image load`.")

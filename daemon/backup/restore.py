@@ -23,9 +23,11 @@ from daemon.identity.certificates import (
 from daemon.identity.identity import Identity, Membership, load_or_create_key
 from daemon.identity.key_wrapping import wrap
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.identity.site_key import public_site_key
 from daemon.ids import new_id
 from daemon.joining.initialise import first_address, first_node, first_operator
 from daemon.joining.join_plan import host_network
+from daemon.paths import rules_plan as rules
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -34,6 +36,7 @@ from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.process.sockets import Sockets
 from proto.rules.addresses import place_text
+from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
 from raft.recovery import begin_anew
@@ -104,6 +107,8 @@ def restored(
     node.meta.labels.update(request.labels)
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
+    node.site_key = public_site_key(key)
+    _take_site(store, node, request.public_address or config.host.public_address)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     replaced = _replace_nodes(store, node, now_unix_ms)
     _return_key(store, cluster_key, now_unix_ms)
@@ -114,20 +119,36 @@ def restored(
         _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
     plan = restore_plan(store, header, node, replaced)
     _add_node(store, node, tunnel_mac, now_unix_ms)
+    if node.public_address and not is_stretched(cluster_of(store)):
+        _apply(store, TransactionBuilder().update(rules.with_node(store, cluster_of(store), node)), now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
     identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
     reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
-    reply.node_id, reply.address = node.meta.id, place_text(address, config.api.port)
+    reply.node_id, reply.address = node.meta.id, place_text(node.public_address or address, config.api.port)
     reply.plan.CopyFrom(plan)
     return Restored(config, identity, store, snapshot, reply, now_unix_ms)
 
 
+def _take_site(store: Store, node: objects.Node, public_address: str) -> None:
+    """In a stretched cluster, the host is in the zone of the node whose name it has, and at that node's private address
+    it has its public one too."""
+    rules.set_public_address(node, public_address)
+    if not is_stretched(cluster_of(store)):
+        return
+    if (twin := store.table(objects.Node).unique("name", node.meta.name)) is not None:
+        node.meta.labels.setdefault(ZONE_LABEL, zone_of(twin))
+        if not public_address and (twin.address, zone_of(twin)) == (node.address, zone_of(node)):
+            node.public_address, node.public_port = twin.public_address, twin.public_port
+    rules.require_zone(store, node)
+
+
 def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[objects.Node]:
     """Removes the nodes whose name, address or key this host has now: it stands in their place."""
+    at_address = rules.same_address(store, node, node.address)
     replaced = [
         other
         for other in store.table(objects.Node)
-        if other.meta.name == node.meta.name or other.address == node.address or other.meta.id == node.meta.id
+        if other.meta.name == node.meta.name or other in at_address or other.meta.id == node.meta.id
     ]
     for other in replaced:
         request = control.RemoveNodeRequest(node=other.meta.id, force=True)

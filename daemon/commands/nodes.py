@@ -9,6 +9,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
+from daemon.paths import rules_plan as rules
 from daemon.state.claims import outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
@@ -21,6 +22,7 @@ from daemon.state.volume_group import Group
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
+from proto.rules.paths import public_place, zone_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.words import names_text
@@ -31,7 +33,7 @@ REASON_CHARACTERS_MAX = 300
 def plan_update_node(
     store: Store, request: control.UpdateNodeRequest, actor: str = "", now_unix_ms: int = 0
 ) -> tuple[objects.Node, TransactionBuilder]:
-    """The node as it will be: availability and labels. Raises Refused."""
+    """The node as it will be: availability, labels and public address. Raises Refused."""
     builder = TransactionBuilder()
     before = find_node(store, request.node)
     after = deepcopy(before)
@@ -47,10 +49,19 @@ def plan_update_node(
     problem = labels_error(after.meta.labels)
     if problem is not None:
         raise Refused(problem)
+    if request.HasField("public_address"):
+        rules.set_public_address(after, request.public_address)
+    cluster = cluster_of(store)
+    if (zone_of(after), public_place(after)) != (zone_of(before), public_place(before)):
+        cluster = rules.with_node(store, cluster, after)
+        if not request.force:
+            rules.check_zone_change(store, before, after)
     if after != before:
         builder.update(after)
     if serves_ingress(before) and not serves_ingress(after) and _issues_route_keys(store):
-        builder.update(_with_new_route_keys(cluster_of(store)))
+        cluster = _with_new_route_keys(cluster)
+    if cluster != cluster_of(store):
+        builder.update(cluster)
     return after, builder
 
 

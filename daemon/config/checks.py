@@ -12,6 +12,7 @@ from daemon.identity.node_names import node_name_error, own_labels_error
 from proto.rules.container_rules import runtime_problem
 from proto.rules.device_rules import is_kind, split_name
 from proto.rules.join_addresses import entries_error
+from proto.rules.paths import AUTOMATIC, read_public_place
 from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
@@ -44,6 +45,19 @@ def unicast_address_error(text: str) -> str | None:
     if value.is_unspecified or value.is_multicast or text == "255.255.255.255":
         return f"{text} is no address of one host; give the address that the other hosts reach it by"
     return None
+
+
+def public_address_error(text: str) -> str | None:
+    if text == AUTOMATIC:
+        return None
+    try:
+        address, _ = read_public_place(text)
+    except ValueError:
+        return f"{text!r} is not an IP address, with or without a port, such as 203.0.113.7 or 203.0.113.7:51900"
+    value = ipaddress.ip_address(address)
+    if value.is_loopback or value.is_link_local:
+        return f"other sites cannot reach {address}"
+    return unicast_address_error(address)
 
 
 def between(least: int, most: int) -> Mapping[str, Callable[[Any], str | None]]:
@@ -131,6 +145,7 @@ def _pattern(pattern: str, words: str) -> Mapping[str, Callable[[Any], str | Non
 address = _as_metadata(address_error)
 address_or_empty = _as_metadata(lambda text: address_error(text) if text else None)
 unicast_address_or_empty = _as_metadata(lambda text: unicast_address_error(text) if text else None)
+public_address_or_empty = _as_metadata(lambda text: public_address_error(text) if text else None)
 node_name_or_empty = _as_metadata(lambda text: node_name_error(text) if text else None)
 either = _as_metadata(lambda _value: None)
 port = between(1, 65_535)

@@ -33,6 +33,11 @@ class HostConfig:
     advertise_address: str = _setting(
         "", check.unicast_address_or_empty, "address at which other hosts reach this one; empty: detected"
     )
+    public_address: str = _setting(
+        "",
+        check.public_address_or_empty,
+        "default of `--public-address` for `init`, `join` and `restore`: where [other sites](sites.md) reach this host",
+    )
     shutdown_drain_ms_max: int = _setting(
         0,
         check.between(0, 1_200_000),

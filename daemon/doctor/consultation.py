@@ -17,8 +17,10 @@ from daemon.doctor.host_findings_plan import CHECKS as HOST_CHECKS
 from daemon.doctor.raft_status import ask_voters
 from daemon.doctor.region_findings_plan import region_findings
 from daemon.doctor.route_ca_findings_plan import route_ca_findings
+from daemon.doctor.site_findings_plan import relay_findings
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.ingress.route_ca import describe
+from daemon.paths.rules_plan import is_any_stretched
 from daemon.rpc.asking import ask_each
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
@@ -85,6 +87,7 @@ class Consultation:
             list(store.table(Maintenance)),
         )
         found = [*cluster_findings(facts), *region_findings(store.table(Region))]
+        found += relay_findings(nodes) if is_any_stretched(store) else ()
         if store.table(objects.Cluster):
             found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import trio
 
 from daemon.doctor.host_findings_plan import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
+from daemon.doctor.site_findings_plan import SiteFacts, configured_findings, site_findings
 from daemon.doctor.subject import Subject
 from daemon.host.description import fairway_version
 from daemon.host.listeners import THE_KERNEL
@@ -15,7 +16,7 @@ from daemon.host.system import Survey, System
 from daemon.identity.certificates import validity_unix_ms
 from daemon.leader.leadership import Leadership
 from net.network import Network
-from proto.doctor_pb2 import ExamineReply
+from proto.doctor_pb2 import ExamineReply, Finding
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock, side_loops
 
@@ -45,7 +46,7 @@ class Examiner:
         survey = await trio.to_thread.run_sync(self._system.survey, address, pools)
         facts = await self._facts(address, survey)
         return ExamineReply(
-            findings=[*host_findings(facts), *survey.vulnerabilities],
+            findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(subject)],
             checks=CHECKS if subject is not None else MACHINE_CHECKS,
             clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),
@@ -115,6 +116,20 @@ class Examiner:
 
     async def _ask_own_names(self, network: Network, found: dict[str, Any]) -> None:
         found["names_answered"] = await network.names_answer()
+
+
+def _site_findings(subject: Subject | None) -> Iterator[Finding]:
+    if subject is None or subject.tunnel is None or subject.config is None:
+        return
+    config, paths = subject.config, subject.tunnel.paths
+    yield from configured_findings(config.host.public_address, paths.own or subject.view.node(paths.node_id))
+    if paths.sites is not None and (own := paths.own) is not None:
+        listening = {"api": config.api.listen_address}
+        if subject.member is not None:
+            listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
+        sizes = {node.meta.id: subject.network.mtu_bytes_to(node.meta.id) for node in paths.nodes}
+        relay, problem = paths.nodes.get(paths.sites.relay_node_id), subject.tunnel.problem
+        yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, subject.connected(), listening))
 
 
 def standing_facts(subject: Subject) -> dict[str, Any]:

@@ -9,15 +9,17 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.observe.metrics import Registry
+from daemon.paths.relay_plan import UNDERLAY_PATH
 from net.model import DesiredNetwork, Host
 from net.network import Network
 from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, PathState, ring, sample
 from proto import objects_pb2 as objects
 from proto.process import beat, clock
+from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
 
-UNDERLAY, OVERLAY, LARGE = "underlay path", "overlay path", "overlay MTU"
+UNDERLAY, OVERLAY, LARGE = UNDERLAY_PATH, "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
 CALM_PERIODS = 2
 SMALL_PACKET_BYTES = 96  # the least is 72 where hosts reach each other by IPv6
@@ -92,6 +94,8 @@ class Prober:
 
     def _words(self, host: Host, kind: str) -> str:
         address = host.address if kind in (UNDERLAY, LOSSES[UNDERLAY]) else host.tunnel_address
+        if host.far and address == host.address:
+            address += f" in the tunnel between sites (UDP port {SITE_PORT})"
         return _PROBLEMS[kind].format(name=host.name, address=address, size=self._network.mtu_bytes_to(host.node_id))
 
     async def _round(self, desired: DesiredNetwork, period: int) -> None:

@@ -7,11 +7,13 @@ from dataclasses import dataclass
 
 from daemon.agent.network_agent import NetworkAgent
 from daemon.backup.schedule import ScheduledBackups
+from daemon.config.sections import Config
 from daemon.host.system import System
 from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.renewal import Renewal
 from daemon.leader.leadership import Leadership
+from daemon.paths.tunnel_agent import TunnelAgent
 from daemon.usage.samples import VolumeSample
 from net.network import Network
 from raft.member import Member
@@ -35,3 +37,5 @@ class Subject:
     address: Callable[[], str]
     connected: Callable[[], bool]  # its session with a leader is there
     volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last
+    tunnel: TunnelAgent | None = None
+    config: Config | None = None

@@ -9,10 +9,12 @@ from dataclasses import dataclass, replace
 
 from daemon import lookup
 from daemon.errors import Kind, Refused
+from daemon.paths.rules_plan import is_any_stretched
 from daemon.state.endpoints import endpoint_of
 from daemon.state.services import network_of
 from net.addresses import ipv6_of
 from proto import objects_pb2 as objects
+from proto.rules.paths import Path, path_between
 from raft.store import Store
 from raft.view import whole
 
@@ -87,13 +89,14 @@ def find_source(store: Store, text: str) -> Source:
 def find_target(store: Store, text: str, source: Source, port: int, protocol: str) -> Target:
     """`text` as the source would say it, or as this command line names things."""
     try:
-        return _by_address(store, str(ipaddress.ip_address(text)), port, protocol)
+        return _by_address(store, str(ipaddress.ip_address(text)), port, protocol, source.node)
     except ValueError:
         pass
     node = _node(store, text)
     services = _services(store, text, source)
     if node is not None and not services:
-        return Target(HOST, node.meta.name, addresses=(node.address,), port=port, protocol=protocol, node=node)
+        address = node.address if _is_near(store, source.node, node) else node.network.tunnel_address
+        return Target(HOST, node.meta.name, addresses=(address,), port=port, protocol=protocol, node=node)
     if len(services) == 1:
         return _service(store, services[0], _name_of(services[0], text, source), port, protocol)
     tasks = _tasks(store, text, source)
@@ -105,21 +108,26 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
     return Target(NAME, text, name=text, port=port, protocol=protocol, similar=tuple(dict.fromkeys(similar)))
 
 
-def resolved(store: Store, target: Target, addresses: Sequence[str]) -> Target:
+def resolved(store: Store, source: Source, target: Target, addresses: Sequence[str]) -> Target:
     """A target of which only the name was known, once a name server has answered."""
     if not addresses:
         return target
-    found = _by_address(store, addresses[0], target.port, target.protocol)
+    found = _by_address(store, addresses[0], target.port, target.protocol, source.node)
     return replace(found, label=target.label if found.kind == OUTSIDE else found.label, name=target.name)
 
 
-def _by_address(store: Store, address: str, port: int, protocol: str) -> Target:
+def _is_near(store: Store, here: objects.Node, there: objects.Node) -> bool:
+    """Whether the private address of `there` means that host on `here`."""
+    return path_between(here, there, is_any_stretched(store)) is Path.DIRECT
+
+
+def _by_address(store: Store, address: str, port: int, protocol: str, here: objects.Node) -> Target:
     parsed = ipaddress.ip_address(address)
     for cluster in store.table(objects.Cluster):
         prefix = cluster.network.ipv6_prefix
         if prefix and parsed in ipaddress.ip_network(prefix):
             ours = str(ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF))
-            found = _by_address(store, ours, port, protocol)
+            found = _by_address(store, ours, port, protocol, here)
             return replace(
                 found, label=address if found.kind == NOBODY else found.label, addresses=(address,), ipv6_prefix=prefix
             )
@@ -130,7 +138,7 @@ def _by_address(store: Store, address: str, port: int, protocol: str) -> Target:
         if task.address == address and task.status.state == objects.TASK_STATE_RUNNING:
             return _task(store, task, "", port, protocol)
     for node in store.table(objects.Node):
-        if address in (node.address, node.network.tunnel_address):
+        if address == node.network.tunnel_address or (address == node.address and _is_near(store, here, node)):
             return Target(HOST, node.meta.name, "", (address,), port, protocol, node=node)
     for cluster in store.table(objects.Cluster):
         for pool in (cluster.network.host_pool, cluster.network.vip_pool):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from daemon.doctor.finding_words import several
+from daemon.doctor.site_findings_plan import path_advice, path_words
 from daemon.doctor.trace_ends_plan import Source, Target
 from daemon.doctor.trace_walk import REPAIRED, Walk, filters_in_words, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
+from proto.rules.paths import zone_of
 
 # Hosts of release 0.1 do not fill `broken_rules`: among their differences, these beginnings tell.
 _OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
@@ -148,6 +150,20 @@ def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) 
             f"{node.meta.name} does not answer at {node.address}{filters_in_words(here.other_filters)}",
             f"is it up? `ping {node.address}`; look at cables, addresses and firewalls between the two",
         )
+
+
+def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation) -> None:
+    """As `underlay`, of a host in another site."""
+    found, where = _peer_of(here, node.meta.id), own.meta.name
+    who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", path_words(own, node, relay)
+    if found is None:
+        walk.skip("sites", where, f"{node.meta.name} was not probed")
+    elif found.underlay.answered:
+        latency, mtu_bytes = milliseconds(found.underlay.latency_seconds), found.overlay_large.size_bytes
+        walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
+    else:
+        words = f"{who} does not answer {how}{filters_in_words(here.other_filters)}"
+        walk.fail("sites", where, words, path_advice(own, node, relay))
 
 
 def overlay(

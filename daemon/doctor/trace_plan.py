@@ -13,6 +13,7 @@ from daemon.doctor.trace_walk import Walk
 from daemon.state.endpoints import ALL, ENDPOINTS_LABEL
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import HOP_OUTCOME_FAILED, HOP_OUTCOME_NOTE, PathObservation, TracePathReply
+from proto.rules.paths import Path, path_between
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,7 @@ class Evidence:
     nodes: Mapping[str, objects.Node]
     tunnel_ports: str  # UDP, on the underlay, in words
     partial: bool = False  # the source's host is told only the endpoints that it needs
+    sites: objects.Sites | None = None  # of a stretched cluster
 
 
 def trace(evidence: Evidence) -> TracePathReply:
@@ -96,7 +98,6 @@ def _to_host(evidence: Evidence, walk: Walk, here: PathObservation) -> None:
     assert node is not None
     if node.meta.id == evidence.source.node.meta.id:
         return
-    name = evidence.source.node.meta.name
     there = evidence.there.get(node.meta.id, "was not asked")
     if node.state == objects.NODE_STATE_DOWN:
         walk.fail(
@@ -105,9 +106,7 @@ def _to_host(evidence: Evidence, walk: Walk, here: PathObservation) -> None:
             f"the host is down: {node.state_message or 'not heard of'}",
             "look at its power, its network and `systemctl status fairwayd`",
         )
-    path.tunnel(walk, name, node, here)
-    path.underlay(walk, name, node, here)
-    path.overlay(walk, name, node, here, there, evidence.tunnel_ports)
+    _between(evidence, walk, node, here, there)
     path.peer(walk, node, there, evidence.source.node)
 
 
@@ -121,9 +120,7 @@ def _to_task(evidence: Evidence, walk: Walk, here: PathObservation, task: object
     local = node.meta.id == source.node.meta.id
     path.route(walk, name, evidence.target, source, node, task, here, there)
     if not local:
-        path.tunnel(walk, name, node, here)
-        path.underlay(walk, name, node, here)
-        path.overlay(walk, name, node, here, there, evidence.tunnel_ports)
+        _between(evidence, walk, node, here, there)
     if isinstance(there, str):
         walk.fail(
             "peer", node.meta.name, f"the host {there}", "look at `fairway doctor`; its tasks may go on all the same"
@@ -133,6 +130,18 @@ def _to_task(evidence: Evidence, walk: Walk, here: PathObservation, task: object
         path.peer(walk, node, there, source.node)
     hops.interface(walk, node.meta.name, task, there)
     hops.process(walk, node.meta.name, evidence.target, task, there)
+
+
+def _between(
+    evidence: Evidence, walk: Walk, node: objects.Node, here: PathObservation, there: PathObservation | str
+) -> None:
+    own, sites = evidence.source.node, evidence.sites
+    path.tunnel(walk, own.meta.name, node, here)
+    if sites is None or path_between(own, node, True) is Path.DIRECT:
+        path.underlay(walk, own.meta.name, node, here)
+    else:
+        path.sites(walk, own, node, evidence.nodes.get(sites.relay_node_id), here)
+    path.overlay(walk, own.meta.name, node, here, there, evidence.tunnel_ports)
 
 
 def _filters_there(evidence: Evidence) -> list[str]:

@@ -30,6 +30,7 @@ from net.overlay.wireguard_plan import device_port
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import call
+from proto.rules.paths import is_stretched
 from raft.store import Store
 
 OBSERVE_S_MAX = 8.0
@@ -61,7 +62,9 @@ class Tracing:
         if target.kind == NAME:
             here = await self._observe(source.node, self._question(source, target))
             if not isinstance(here, str):
-                target = checked_target(store, source, resolved(store, target, here.name.addresses), self._sees_hosts)
+                target = checked_target(
+                    store, source, resolved(store, source, target, here.name.addresses), self._sees_hosts
+                )
         policy = isolation_plan.decide(store, source, target)
         there: dict[str, doctor.PathObservation | str] = {}
         seen: list[doctor.PathObservation | str] = [here]
@@ -73,7 +76,8 @@ class Tracing:
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
         partial = is_partial(source.node, partial_by_default(store))
-        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial))
+        sites = next((cluster.sites for cluster in store.table(objects.Cluster) if is_stretched(cluster)), None)
+        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites))
 
     async def _look_here(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
         seen.append(await self._observe(source.node, self._question(source, target)))

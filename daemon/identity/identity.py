@@ -22,6 +22,7 @@ KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
 _FORMAT = 1
 _KEY_FILE, _CERTIFICATE_FILE, _CA_FILE = "node.key", "node.crt", "ca.crt"
 _CLUSTER_KEY_FILE, _CLUSTER_FILE = "cluster.key", "cluster.json"
+ROSTER_FILE = "roster.pb"  # see daemon/paths/roster.py
 
 
 class IdentityBroken(ValueError):
@@ -189,7 +190,7 @@ class Identity:
 
     def forget(self) -> None:
         """The host leaves its cluster: certificates and keys are removed, cluster.json first."""
-        for name in (_CLUSTER_FILE, _CLUSTER_KEY_FILE, _CERTIFICATE_FILE, _CA_FILE, _KEY_FILE):
+        for name in (_CLUSTER_FILE, _CLUSTER_KEY_FILE, _CERTIFICATE_FILE, _CA_FILE, _KEY_FILE, ROSTER_FILE):
             (self.folder / name).unlink(missing_ok=True)
         durable.sync(self.folder)
 

@@ -17,6 +17,9 @@ def parse_place(text: str, default_port: int) -> tuple[str, int]:
 
 
 def voter_addresses(store: Store) -> list[str]:
-    """host:port of the API of each voter."""
+    """host:port of the API of each voter, for clients."""
     voters = (node for node in store.table(Node) if node.role == NODE_ROLE_VOTER)
-    return [place_text(node.address, node.api_port) for node in sorted(voters, key=lambda node: node.meta.name)]
+    return [
+        place_text(node.public_address or node.address, node.api_port)
+        for node in sorted(voters, key=lambda node: node.meta.name)
+    ]

@@ -23,10 +23,12 @@ from daemon.identity.network_settings import complete
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.own_address import own_address
 from daemon.identity.sealing import new_key
+from daemon.identity.site_key import public_site_key
 from daemon.ids import new_id
 from daemon.ingress.route_ca import first_route_ca
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
+from daemon.paths import rules_plan as rules
 from daemon.state.leases import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2
@@ -87,6 +89,11 @@ def initialise(
     node.meta.name, node.address, node.state_since_unix_ms = node_name, address, now_unix_ms
     node.meta.labels.update(request.labels)
     node.description.CopyFrom(description)
+    node.site_key = public_site_key(key)
+    rules.set_public_address(node, request.public_address or config.host.public_address)
+    alone = _store_of(cluster, now_unix_ms)
+    rules.require_zone(alone, node)
+    cluster = rules.with_node(alone, cluster, node)
     voter_token, voter_text = _token(authority, objects.NODE_ROLE_VOTER, now_unix_ms)
     worker_token, worker_text = _token(authority, objects.NODE_ROLE_WORKER, now_unix_ms)
     mac = tunnel_mac(node.meta.id)
@@ -98,7 +105,7 @@ def initialise(
     transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
     reply = first_operator(authority, cluster_id, now_unix_ms)
     reply.node_id = node.meta.id
-    reply.address = place_text(address, config.api.port)
+    reply.address = place_text(node.public_address or address, config.api.port)
     if first_tokens:
         reply.voter_token, reply.worker_token = voter_text, worker_text
     return NewCluster(identity, transaction, reply)
@@ -189,7 +196,8 @@ def first_address(config: Config, wanted: str, sockets: Sockets) -> str:
         raise Refused(f"cannot initialise: {problem}")
     if not sockets.is_own_address(address):
         raise Refused(
-            f"cannot initialise: {address} is not an address of this host; give one that `ip address` shows",
+            f"cannot initialise: {address} is not an address of this host; give one that `ip address` shows. "
+            f"If NAT leads from it to this host, use --public-address {address}",
             Kind.NOT_POSSIBLE,
         )
     return address

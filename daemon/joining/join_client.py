@@ -16,13 +16,16 @@ from daemon.identity.identity import Identity, KnownNode, Membership, load_or_cr
 from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import parse_place
+from daemon.identity.site_key import public_site_key
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
+from daemon.paths.roster import save_roster
 from daemon.rpc.errors import removal
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, bundle_of, fingerprints, issuer_among, verified
 from proto.process.sockets import Sockets
 from proto.rules.addresses import place_text
+from proto.rules.paths import AddressOf, as_given
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves
@@ -47,6 +50,7 @@ async def join_cluster(
     key = load_or_create_key(config.identity_folder)
     message.token_id, message.token_secret = token.token_id, token.secret
     message.certificate_request_pem = certificate_request_pem(key)
+    message.site_key = public_site_key(key)
     reply, greeting = await ask(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
     try:
         certificate = certificates.load_certificate(reply.certificate_pem)
@@ -58,12 +62,20 @@ async def join_cluster(
         )
     except ValueError as error:
         raise Refused(f"the cluster's answer cannot be used: {error}", Kind.NOT_POSSIBLE) from error
+    save_roster(config.identity_folder, reply.roster)
     identity.save()
+    if message.public_address and not reply.HasField("roster"):
+        reply.warnings.append("the public address was not recorded: the cluster's leader runs an older version")
     return identity, list(reply.warnings)
 
 
 async def renew_by_join_port(
-    identity: Identity, request: host_pb2.RenewCertificateRequest, usual_port: int, now_unix_ms: int, sockets: Sockets
+    identity: Identity,
+    request: host_pb2.RenewCertificateRequest,
+    usual_port: int,
+    now_unix_ms: int,
+    sockets: Sockets,
+    address_of: AddressOf = as_given,
 ) -> host_pb2.RenewCertificateReply:
     """For a host whose certificate has expired: asks the voters that it knows, one after the other. It shows no
     certificate, and the request is signed by its key. `usual_port`: of voters whose join port an earlier version
@@ -72,8 +84,9 @@ async def renew_by_join_port(
     problem = Refused("this host knows no voter of its cluster", Kind.UNAVAILABLE)
     for node in identity.membership.nodes:
         message = host_pb2.JoinRequest(certificate_request_pem=request.request_pem, name=identity.membership.node_name)
+        address = address_of(node.node_id, node.address)
         try:
-            reply, _ = await ask(node.address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets)
+            reply, _ = await ask(address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets)
         except Refused as refused:
             problem = refused
             continue
@@ -205,6 +218,7 @@ def _request(
         join_port=config.join.port,
         description=description,
         labels=request.labels,
+        public_address=request.public_address or config.host.public_address,
     )
 
 

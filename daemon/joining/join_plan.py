@@ -20,6 +20,8 @@ from daemon.identity.node_names import node_name_error, own_labels_error
 from daemon.known_peers import has_voter_role
 from daemon.leader.feature_level_plan import too_old
 from daemon.leader.reported_address_plan import version_of
+from daemon.paths import rules_plan as rules
+from daemon.paths.roster import stored_roster
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -47,11 +49,13 @@ def plan_join(
     tunnel_mac: Callable[[str], str],
     sign: Sign,
     cluster_key: bytes,
+    seen: str = "",
 ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
     """The transaction that adds (or, for the same key, renews) the node, and the reply to it.
 
-    `key` is the request's, proved to be the host's. Raises Refused: DENIED for the token, INVALID for what
-    the host says of itself, CONFLICT for a name or address that another node has, EXHAUSTED.
+    `key` is the request's, proved to be the host's; `seen`: the address that it came from. Raises Refused: DENIED for
+    the token, INVALID for what the host says of itself,
+    CONFLICT for a name or address that another node has, EXHAUSTED.
     """
     cluster = cluster_of(store)
     token = store.get(objects.JoinToken, request.token_id)
@@ -87,6 +91,9 @@ def plan_join(
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
+    _place(store, node, request, seen)
+    if (stretched := rules.with_node(store, cluster, node)) is not cluster:
+        builder.update(stretched)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
     # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
     node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
@@ -104,6 +111,8 @@ def plan_join(
         del used.used_by[: -tokens.USERS_KEPT_MAX]
     builder.update(used)
     reply = _reply(store, cluster, node, certificate_pem, cluster_key)
+    reply.roster.CopyFrom(stored_roster(store, node, stretched))
+    reply.warnings.extend(rules.join_warnings(store, stretched, node, seen))
     reply.warnings.extend(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
         for network, pool in partly_hidden(_pools(cluster), about.routes)
@@ -169,10 +178,6 @@ def _family(node: objects.Node) -> list[str]:
     return [str(version_of(node.address))]
 
 
-def _address(node: objects.Node) -> list[str]:
-    return [node.address]
-
-
 def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> None:
     named = store.table(objects.Node).unique("name", request.name)
     if named is not None and named.meta.id != node_id:
@@ -181,13 +186,23 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
             f"Give another name, or remove a host that was reinstalled with `fairway node rm {request.name}`",
             Kind.CONFLICT,
         )
-    for node in store.table(objects.Node).grouped(_address, request.address):
-        if node.meta.id != node_id:
-            raise Refused(
-                f"address {request.address} is that of node {node.meta.name} already. Give this host's own "
-                f"address, or remove the old node with `fairway node rm {node.meta.name}`",
-                Kind.CONFLICT,
-            )
+
+
+def _place(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
+    """A host that joins again keeps its public address, unless it gives another."""
+    if request.public_address:
+        rules.set_public_address(node, request.public_address, seen)
+    if request.site_key and not rules.is_free_key(store, node.meta.id, request.site_key):
+        raise Refused(f"host {request.name!r} cannot join: the key of its tunnel is not one of its own")
+    node.site_key = request.site_key
+    if node.meta.id not in store.table(objects.Node):
+        rules.require_zone(store, node)
+    for other in rules.same_address(store, node, node.address):
+        raise Refused(
+            f"address {request.address} is that of node {other.meta.name} already. Give this host's own "
+            f"address, or remove the old node with `fairway node rm {other.meta.name}`",
+            Kind.CONFLICT,
+        )
 
 
 def _describe(

@@ -16,6 +16,7 @@ from daemon.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.identity.own_renewal import backdated
 from daemon.identity.renewal_plan import has_api_name, sign_renewal
 from daemon.joining.join_plan import plan_join
+from daemon.paths.roster import stored_roster
 from daemon.rpc.errors import removal
 from daemon.state.leases import LeasePool
 from proto import host_pb2
@@ -40,6 +41,12 @@ def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
     return tokens.check(store.get(objects.JoinToken, request.token_id), request.token_secret, clock.unix_ms()) is None
 
 
+def _member(store: Store, node_id: str) -> objects.Node:
+    if (node := store.get(objects.Node, node_id)) is None:
+        raise Refused("the join token is missing, and this host is no node of the cluster", Kind.DENIED, removal().code)
+    return node
+
+
 class Registration:
     """`register` is what daemon/joining/join_server.py calls; `writer` gives the leader's or raises Refused."""
 
@@ -55,13 +62,16 @@ class Registration:
             key = requested_key(request.certificate_request_pem)
         except ValueError as error:
             raise Refused(f"the host's certificate request was refused: {error}") from error
+        if request.roster_only and not request.token_id:
+            store = self._writer().store
+            return host_pb2.JoinReply(roster=stored_roster(store, _member(store, node_id_of(key))))
 
         def plan(
             store: Store, now_unix_ms: int, _new_id: Callable[[], str]
         ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
             if not request.token_id:
                 return self._renew(store, request, node_id_of(key), now_unix_ms)
-            return self._plan(store, request, key, now_unix_ms)
+            return self._plan(store, request, key, now_unix_ms, peer_address)
 
         reply, _ = await self._writer().commit(plan, "join")
         if not request.token_id:
@@ -74,7 +84,7 @@ class Registration:
 
     def renew_alone(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
         """By this voter's own state: the host that asks may be the one that a majority lacks. None: refused."""
-        if request.token_id:
+        if request.token_id or request.roster_only:
             return None
         try:
             node_id = node_id_of(requested_key(request.certificate_request_pem))
@@ -86,16 +96,13 @@ class Registration:
         self, store: Store, request: host_pb2.JoinRequest, node_id: str, now_unix_ms: int
     ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
         """Who has the certificate can do nothing with it without the node's key, which signed the request."""
-        if store.get(objects.Node, node_id) is None:
-            raise Refused(
-                "the join token is missing, and this host is no node of the cluster", Kind.DENIED, removal().code
-            )
+        _member(store, node_id)
         pem = request.certificate_request_pem
         builder, renewed = sign_renewal(store, self._identity.cluster_key, node_id, pem, now_unix_ms)
         return builder, host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
 
     def _plan(
-        self, store: Store, request: host_pb2.JoinRequest, key: PublicKey, now_unix_ms: int
+        self, store: Store, request: host_pb2.JoinRequest, key: PublicKey, now_unix_ms: int, seen: str
     ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
         cluster_key = cluster_key_for(store, self._identity)
         cluster = cluster_of(store)
@@ -108,4 +115,4 @@ class Registration:
             pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms, api_name)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 
-        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key)
+        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key, seen)

@@ -13,6 +13,7 @@ import trio
 
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
 
 ANSWER_TIMEOUT_S_MAX = 1.0
 KNOCKS_AT_ONCE_MAX = 512  # the others have their turn at the next look
@@ -22,11 +23,14 @@ class Knocking:
     """`answered_s`, `unanswered_s`: node id -> when its kernel last did so, by the clock. A host that is asked after
     half of `down_s` has answered or failed to before `down_s` is over."""
 
-    def __init__(self, clock: Callable[[], float], down_s: float, sockets: Sockets) -> None:
+    def __init__(
+        self, clock: Callable[[], float], down_s: float, sockets: Sockets, address_of: AddressOf = as_given
+    ) -> None:
         self.answered_s: dict[str, float] = {}
         self.unanswered_s: dict[str, float] = {}
         self._clock = clock
         self._sockets = sockets
+        self._address_of = address_of
         self._timeout_s = min(down_s / 3, ANSWER_TIMEOUT_S_MAX)
         self._asked_s: dict[str, float] = {}
         self._under_way: set[str] = set()
@@ -56,7 +60,7 @@ class Knocking:
 
     async def _ask(self, node_id: str, address: str, port: int) -> None:
         try:
-            answered = await self._sockets.answers(address, port, self._timeout_s)
+            answered = await self._sockets.answers(self._address_of(node_id, address), port, self._timeout_s)
             outcome = self.answered_s if answered else self.unanswered_s
             outcome[node_id] = self._clock()
         finally:

@@ -15,6 +15,7 @@ from typing import cast
 
 from google.protobuf.message import Message
 
+from daemon.paths.rules_plan import is_any_stretched
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.export_permission import has_export
 from daemon.state.images import IMAGES_LABEL, digests_of, next_images
@@ -52,8 +53,8 @@ class HostStates:
         self._common: dict[str, bytes] = {}  # serialised
         self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
-        self._partial = partial_by_default(store)
         self._of_regions = list(region_items(store))  # keys
+        self._partial, self._stretched = partial_by_default(store), is_any_stretched(store)
         self._common.update((key, _serialised(item)) for key, item in _all_common(store))
         for own in _all_own(store):
             self._set_own(*own)
@@ -121,11 +122,12 @@ class HostStates:
     def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Common items that a batch may have changed; None where there is none any more."""
         seen: dict[str, HostItem | None] = {}
-        before, self._partial = self._partial, partial_by_default(self._store)
+        before = self._partial, self._stretched
+        self._partial, self._stretched = partial_by_default(self._store), is_any_stretched(self._store)
         if batch.resync:
             seen.update(dict.fromkeys(self._common))
             seen.update(_all_common(self._store))
-        elif before != self._partial:
+        elif before != (self._partial, self._stretched):
             seen.update((item.key, item) for item in _node_items(self._store))
         for change in batch.changes:
             seen.update(self._common_of(change))
@@ -173,7 +175,7 @@ class HostStates:
 
     def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
         node = self._store.get(objects.Node, change.id)
-        items = {f"node/{change.id}": _node_item(node, self._partial) if node is not None else None}
+        items = {f"node/{change.id}": _node_item(node, self._partial, self._stretched) if node is not None else None}
         before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
         if _has_vote(before) != _has_vote(after):
             for image in self._store.table(objects.Image):
@@ -289,11 +291,11 @@ def _has_vote(node: objects.Node | None) -> bool:
 
 
 def _node_items(store: Store) -> list[HostItem]:
-    by_default = partial_by_default(store)
-    return [_node_item(node, by_default) for node in store.table(objects.Node)]
+    by_default, stretched = partial_by_default(store), is_any_stretched(store)
+    return [_node_item(node, by_default, stretched) for node in store.table(objects.Node)]
 
 
-def _node_item(node: objects.Node, partial_default: bool | None) -> HostItem:
+def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool) -> HostItem:
     """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
     told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
     labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
@@ -305,6 +307,9 @@ def _node_item(node: objects.Node, partial_default: bool | None) -> HostItem:
             meta=objects.Meta(id=node.meta.id, name=node.meta.name, tenant=node.meta.tenant, labels=labels),
             role=node.role,
             address=node.address,
+            public_address=node.public_address,
+            public_port=node.public_port,
+            site_key=node.site_key if stretched else b"",
             api_port=node.api_port,
             raft_port=node.raft_port,
             join_port=node.join_port,  # where it renews a certificate that has expired

@@ -40,6 +40,7 @@ from proto.nodes_pb2 import Overload
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
 from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
 from raft.errors import NotServed
 from raft.member import Member
 
@@ -94,7 +95,9 @@ class Leadership:
         image_keep_days: int,
         sockets: Sockets,
         check: Check = lambda *_: None,
+        address_of: AddressOf = as_given,
     ) -> None:
+        self._address_of = address_of
         self._check = check
         self.current: Leading | None = None
         self._member = member
@@ -199,6 +202,7 @@ class Leadership:
                     first,
                     self._sockets,
                     sessions.heartbeats_s,
+                    self._address_of,
                 )
                 self.current = leading = Leading(sessions, writer, loops.failing, leases, liveness, waking)
                 self._notify()

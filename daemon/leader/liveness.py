@@ -30,6 +30,7 @@ from daemon.leader.writer import Writer
 from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
 from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
@@ -54,9 +55,10 @@ class Liveness:
         first: bool,
         sockets: Sockets,
         heartbeats_s: Mapping[str, float],
+        address_of: AddressOf = as_given,
     ) -> None:
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
-        self._knocking = knocking = Knocking(clock, limits.down_s, sockets)
+        self._knocking = knocking = Knocking(clock, limits.down_s, sockets, address_of)
         self._signs = Signs(
             last_heard_s, clock(), knocking.answered_s, kept_out, first, knocking.unanswered_s, heartbeats_s
         )

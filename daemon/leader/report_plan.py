@@ -11,6 +11,7 @@ from daemon.leader.conditions_plan import merged
 from daemon.leader.reported_address_plan import address_problem
 from daemon.leader.status_plan import StatusMerge
 from daemon.leader.volume_report_plan import merge_find, merge_report
+from daemon.paths.rules_plan import is_free_key
 from daemon.state.claims import has_held_data
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
@@ -137,6 +138,8 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
             logger.warning("%s reports an address that is not believed: %s", node.meta.name, problem)
         else:
             node.address = report.address
+        if report.site_key != node.site_key and is_free_key(store, node.meta.id, report.site_key):
+            node.site_key = report.site_key
         node.description.feature_level = report.feature_level
         node.description.fairway_version = report.fairway_version
     missing = list(node.description.missing_features)

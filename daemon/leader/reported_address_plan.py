@@ -10,6 +10,7 @@ import ipaddress
 from daemon.config.checks import unicast_address_error
 from daemon.errors import Refused
 from daemon.identity.network_settings import check_outside_pools
+from daemon.paths.rules_plan import same_address
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -24,9 +25,9 @@ def address_problem(store: Store, node: objects.Node, address: str) -> str:
     others = [other for other in store.table(objects.Node) if other.meta.id != node.meta.id]
     if others and (parsed.is_loopback or parsed.is_link_local):
         return f"the other hosts cannot reach {address}"
-    for other in others:
+    for other in same_address(store, node, address):
         # The address of a host that is down may have been given to another machine since.
-        if other.address == address and other.state != objects.NODE_STATE_DOWN:
+        if other.state != objects.NODE_STATE_DOWN:
             return f"{address} is that of {other.meta.name}"
     versions = {version_of(other.address) for other in others} - {0}
     if versions and parsed.version not in versions:

@@ -15,10 +15,16 @@ from daemon.observe.metrics import Owner, Visible
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.addresses import place_text
+from proto.rules.paths import is_stretched
 from proto.rules.scraping import CLUSTER_LABEL, METRICS_PATH
 from raft.store import Store
 
 Group = dict[str, Any]
+
+
+def _host_address(store: Store, node: objects.Node) -> str:
+    """Between sites only the overlay is both unambiguous and encrypted."""
+    return node.network.tunnel_address if is_stretched(cluster_of(store)) else node.address
 
 
 async def host_targets(store: Store, visible: Visible) -> list[Group]:
@@ -31,7 +37,7 @@ async def host_targets(store: Store, visible: Visible) -> list[Group]:
             role = objects.NodeRole.Name(node.role).removeprefix("NODE_ROLE_").lower()
             labels = {CLUSTER_LABEL: cluster, "instance": node.meta.name, "__meta_fairway_host_role": role}
             labels |= _meta_labels("host", node.meta.labels) if visible(Owner()) else {}
-            groups.append({"targets": [place_text(node.address, port)], "labels": labels})
+            groups.append({"targets": [place_text(_host_address(store, node), port)], "labels": labels})
     return groups
 
 
@@ -57,7 +63,7 @@ async def service_targets(store: Store, visible: Visible) -> list[Group]:
             labels = {"instance": f"{service.app}/{task.meta.name}", "slot": str(task.slot), "task": task.meta.id}
             labels |= {"host": node.meta.name, "__meta_fairway_host_address": node.address}
             labels |= {"__meta_fairway_task_ready": str(task.status.ready).lower()}
-            target = place_text(node.address if on_host else task.address, served.port)
+            target = place_text(_host_address(store, node) if on_host else task.address, served.port)
             groups.append({"targets": [target], "labels": common | labels})
     return groups
 

@@ -74,7 +74,8 @@ class CatchingUp:
         identity = self._identity
         pem = certificate_request_pem(identity.key)
         request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
-        place, known = (node.address, node.join_port or self._usual_port), fingerprints(identity.ca_pem)
+        address = self._peers.address_of(node.node_id, node.address)
+        place, known = (address, node.join_port or self._usual_port), fingerprints(identity.ca_pem)
         try:
             with trio.fail_after(ASK_S_MAX):
                 reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)

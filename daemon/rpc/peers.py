@@ -13,12 +13,15 @@ from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call
 from proto.rules.addresses import API_NAME, place_text
 from proto.rules.callers import METHODS
+from proto.rules.paths import AddressOf, as_given
 
 MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
+CONNECT_FAR_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
+_CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
@@ -43,7 +46,7 @@ OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 100),
     # Despite its name: how long one try may take, with the handshakes of TLS and HTTP/2.
-    ("grpc.min_reconnect_backoff_ms", CONNECT_MS_MAX),
+    (_CONNECT_OPTION, CONNECT_MS_MAX),
     ("grpc.max_reconnect_backoff_ms", RECONNECT_BACK_OFF_MS_MAX),
     # Hosts of a cluster talk to each other directly, whatever the environment says.
     ("grpc.enable_http_proxy", 0),
@@ -52,8 +55,10 @@ OPTIONS: list[tuple[str, int | str]] = [
 ]
 
 
-def channel_options(node_id: str) -> list[tuple[str, int | str]]:
-    return [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
+def channel_options(node_id: str, *, far: bool = False) -> list[tuple[str, int | str]]:
+    """`far`: the host is in another site."""
+    options = dict(OPTIONS) | ({_CONNECT_OPTION: CONNECT_FAR_MS_MAX} if far else {})
+    return [*options.items(), ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
 
 def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
@@ -66,19 +71,24 @@ class Peers:
 
     def __init__(self, credentials: Callable[[], grpc.ChannelCredentials]) -> None:
         self.generation = 0  # rises when channels must be made again
+        self.address_of: AddressOf = as_given  # every method takes a host's private address, and asks this
         self._credentials = credentials
         self._channels: dict[str, tuple[str, grpc.aio.Channel]] = {}
         self._retired: list[grpc.aio.Channel] = []  # grows by one a host each renewal, every two months
 
     def channel(self, node_id: str, address: str, port: int) -> grpc.aio.Channel:
         """The channel to a host; it connects when it is first used. Only from the gRPC thread."""
-        where = place_text(address, port)
+        where, options = self._way(node_id, address, port)
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
             return known[1]
-        channel = self._open(where, channel_options(node_id))
+        channel = self._open(where, options)
         self._channels[node_id] = (where, channel)
         return channel
+
+    def _way(self, node_id: str, address: str, port: int) -> tuple[str, list[tuple[str, int | str]]]:
+        reached = self.address_of(node_id, address)
+        return place_text(reached, port), channel_options(node_id, far=reached != address)
 
     def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(where, self._credentials(), options=options)
@@ -86,7 +96,7 @@ class Peers:
     @contextlib.asynccontextmanager
     async def briefly(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
         """As `host`, on a channel of its own: one that is kept costs a connection and its pings for good."""
-        channel = self._open(place_text(address, port), channel_options(node_id))
+        channel = self._open(*self._way(node_id, address, port))
         try:
             yield HostStub(channel)
         finally:
@@ -95,7 +105,8 @@ class Peers:
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """A new channel for another thread, which closes it. Good for the present `generation`."""
-        return grpc.secure_channel(place_text(address, port), self._credentials(), options=channel_options(node_id))
+        where, options = self._way(node_id, address, port)
+        return grpc.secure_channel(where, self._credentials(), options=options)
 
     def foreign_channel(
         self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float

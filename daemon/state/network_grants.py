@@ -19,6 +19,7 @@ from net.model import (
     Encryption,
 )
 from proto import objects_pb2 as objects
+from proto.rules.paths import SITE_PORT, is_stretched
 from raft.store import Store
 from raft.view import whole
 from spec.http.service import INGRESS_PORTS
@@ -64,6 +65,7 @@ def _cluster_ports(store: Store) -> set[tuple[str, int]]:
     for cluster in store.table(objects.Cluster):
         wireguard = cluster.network.wireguard_port or Encryption().port
         udp |= {cluster.network.vxlan_port, wireguard, wireguard + 1}
+        udp |= {SITE_PORT} if is_stretched(cluster) else set()
     return {("tcp", number) for number in tcp} | {("udp", number) for number in udp}
 
 

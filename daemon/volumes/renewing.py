@@ -185,8 +185,9 @@ class Renewer:
             self._token.run_sync_soon(news)
 
     def _stub(self, host: Leader | Successor) -> Any:
-        key = host.node_id, host.address, host.api_port, self._peers.generation
-        channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*key[:3])
+        place = host.node_id, host.address, host.api_port
+        key = host.node_id, self._peers.address_of(host.node_id, host.address), host.api_port, self._peers.generation
+        channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*place)
         self._channels[key] = channel, clock.boot_s()
         return HostStub(channel)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -21,6 +22,7 @@ from net.proxy.web_page import page_frontends
 from proto import objects_pb2 as objects
 from proto.oidc_pb2 import OidcProvider
 from proto.process import clock
+from proto.rules.paths import address_from, is_stretched
 from proto.web_page_pb2 import WebPageOrder
 from spec.http.service import WEB_PAGE_CONDITION
 
@@ -108,7 +110,10 @@ class PageKeeper:
                 port=WEB_PAGE_PORT,
                 user_id=self._user_id,
                 identity_pem=identity_pem,
-                voters=sorted(voters_of(store), key=lambda each: each.host != own.address),
+                voters=sorted(
+                    voters_of(store, partial(address_from, own, stretched=is_stretched(cluster))),
+                    key=lambda each: each.host != own.address,
+                ),
                 logins=[link_of(store, identity, each) for each in providers if each.kind == OidcProvider.KIND_LOGIN],
                 cluster_name=cluster.meta.name,
             )

@@ -20,6 +20,7 @@ from net.nftables.families import Family, underlay_families
 from net.nftables.ruleset import FORWARD, INPUT, POSTROUTING, Chain, Hook, Rule
 from net.nftables.steps import Steps
 from net.overlay.wireguard_plan import inner_address
+from proto.rules.paths import SITE_PORT
 
 _BEFORE_VOUCHING, _BEFORE_POLICIES, _AFTER_SOURCE_NAT = BEFORE_FILTERS - 10, -3, 110
 _ACCEPT, _DROP, _REFUSE = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP), nft.verdict(nft.GOTO, "refuse")
@@ -41,13 +42,16 @@ def floating_port_keys(desired: DesiredNetwork, daemon_ports: Iterable[int]) -> 
 def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes]:
     encryption = config.encryption
     wireguard = (encryption.port, encryption.port + 1) if encryption.epochs else ()
-    udp = [port_key_bytes("udp", port) for port in (config.vxlan_port, PROBE_PORT, *wireguard)]
+    sites = (SITE_PORT,) if config.stretched else ()
+    udp = [port_key_bytes("udp", port) for port in (config.vxlan_port, PROBE_PORT, *wireguard, *sites)]
     return udp + [port_key_bytes("tcp", port) for port in daemon_ports]
 
 
 def host_port_keys(config: NetworkConfig, host: Host) -> tuple[bytes, ...]:
     """Of the sets `cluster_ports`."""
     addresses = [host.address, *host.other_addresses, host.tunnel_address]
+    if host.public_address not in ("", *addresses):
+        addresses.append(host.public_address)
     if config.ipv6_prefix:
         addresses.append(ipv6_of(config.ipv6_prefix, host.tunnel_address))
     if config.encryption.epochs:

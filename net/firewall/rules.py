@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from net.addresses import GATEWAY_ADDRESS
 from net.desired_changes import Change, DesiredIndex
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
-from net.firewall import tunnel_senders
+from net.firewall import sites, tunnel_senders
 from net.firewall import vouching as vouch_plan
 from net.firewall.balancing import Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
 from net.firewall.chains import (
@@ -42,13 +42,16 @@ GONE_MAX = 1024
 class RulesetPlan:
     """The desired table; `advance` moves it on and tells the difference."""
 
-    def __init__(self, tunnel: str, veths: str, wireguard: str = "fww*", ports: Sequence[int] = ()) -> None:
-        """`ports`: at which fairwayd serves TCP."""
+    def __init__(
+        self, tunnel: str, veths: str, wireguard: str = "fww*", ports: Sequence[int] = (), sites: str = "fwx1"
+    ) -> None:
+        """`ports`: at which fairwayd serves TCP; `sites`: the device of the tunnel between sites."""
         self.ruleset = Ruleset(sets=dict(FIXED_SETS), elements={name: {} for name in FIXED_SETS})
         self._tunnel = tunnel
         self._veths = veths
         self._wireguard = wireguard
         self._ports = ports
+        self._sites = sites
         self._services: dict[str, ServiceRules] = {}
         self._place = ("", "")  # of this host: node and zone
         self._families: tuple[Family, ...] = ()
@@ -82,6 +85,10 @@ class RulesetPlan:
             advance_own_ports(desired, self._ports, steps)
             steps.fixed_set("names_at", name_elements(desired.local.tunnel_address))
             fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, both, self._wireguard)
+            if desired.config.stretched:
+                fixed |= sites.site_chains(desired.local, both, self._sites)
+            else:
+                steps.remove_chains(filter(steps.has_chain, sites.CHAINS))
             for name, chain in fixed.items():
                 steps.chain(name, chain)
         if change.mesh or change.settings:

@@ -9,9 +9,10 @@ import socket
 import struct
 from typing import NamedTuple
 
+from net.netlink import links, tunnels
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import family_of, pack_address, unpack_address
-from net.netlink.socket import CREATE, REPLACE, Answer, Request, attribute, attribute_map
+from net.netlink.socket import CREATE, REPLACE, Answer, Netlink, Request, attribute, attribute_map
 
 SCOPE_GLOBAL: int = rtnl.rt_scope["universe"]
 SCOPE_LINK: int = rtnl.rt_scope["link"]
@@ -64,3 +65,14 @@ def _header(item: Address, flags: int) -> bytes:
     family = family_of(item.address)
     bits = item.prefix_bits or (32 if family == socket.AF_INET else 128)
     return _HEADER.pack(family, bits, flags, item.scope, item.device)
+
+
+def mtu_bytes_at(netlink: Netlink, address: str) -> int:
+    """Of the interface that has this address; 0: none has."""
+    for answer in netlink.dump(list_addresses()):
+        found = read_address(answer)
+        if found is not None and found.address == address:
+            link = netlink.get(links.get_link_by_index(found.device))
+            if link is not None:
+                return min(tunnels.read_link(link).mtu_bytes, 65535)
+    return 0

@@ -35,7 +35,7 @@ _SCOPE_GLOBAL, _SCOPE_LINK = 0, 253
 _NEIGHBOUR_PERMANENT = 0x80
 _NEIGHBOUR_SELF = 0x02
 _ONLINK = 4
-_METRICS, _METRIC_MTU = 8, 2
+_METRICS, _METRIC_MTU, _METRIC_SEGMENT = 8, 2, 8
 _FAMILY_BRIDGE = 7
 _NOWHERE = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - as a destination
 _ROUTE_HEADER = struct.Struct("=BBBBBBBBI")
@@ -52,6 +52,7 @@ class Route(NamedTuple):
     device: int
     source: str
     mtu_bytes: int = 0  # 0: the device's
+    segment_bytes: int = 0  # that TCP asks its peers to keep to; 0: as the MTU allows. It is not read back
 
     @property
     def key(self) -> tuple[int, str]:
@@ -117,8 +118,9 @@ def _route_body(item: Route) -> bytes:
         body += u32(4, item.device)
     if item.source:
         body += attribute(7, pack_address(item.source))
-    if item.mtu_bytes:
-        body += nest(_METRICS, u32(_METRIC_MTU, item.mtu_bytes))
+    if item.mtu_bytes or item.segment_bytes:
+        metrics = ((_METRIC_MTU, item.mtu_bytes), (_METRIC_SEGMENT, item.segment_bytes))
+        body += nest(_METRICS, *(u32(kind, value) for kind, value in metrics if value))
     return body
 
 

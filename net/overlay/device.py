@@ -20,6 +20,7 @@ from net.netlink.routes import TABLE_MAIN, Route
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
 from net.netlink.tunnels import Link
 from net.overlay.plan import Overlay, last_group, mtu_bytes, overlay_of, overlay_of_hosts, replacing, tunnel_differences
+from net.overlay.site_plan import INTERNET_MTU_BYTES, SITE_DESTINATIONS, guard_route
 from net.overlay.wireguard_plan import overhead_bytes, tunnel_source
 
 log = logging.getLogger(__name__)
@@ -72,6 +73,8 @@ class OverlayDevice:
             present, wanted = (overlay_of_hosts(desired, each, self._device, self.path_mtus) for each in (went, came))
             applied.exchange(present, wanted)
         else:
+            if desired.config.stretched:  # before anything is sent to another site: its tunnel may come later
+                self._netlink.ask(routes.new_route(guard_route(desired.local.address)))
             present = applied or self._observe()
             applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
         requests, words = _steps(wanted, present)
@@ -110,7 +113,7 @@ class OverlayDevice:
 
     def _apply_device(self, desired: DesiredNetwork) -> list[str]:
         config, local = desired.config, desired.local
-        self.underlay_bytes = self.underlay_mtu_bytes(local.address)
+        self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
         lacking = ipv6_support.lacking(desired, self.mtu_bytes)
         if lacking and lacking != self.ipv6_lacking:
@@ -191,7 +194,7 @@ class OverlayDevice:
             ) from error
 
     def _observe(self) -> Overlay:
-        """What of ours the kernel has; routes to tasks of this host are not among it."""
+        """What of ours the kernel has; routes to tasks of this host and to other sites are not among it."""
         dump = self._netlink.dump
         overlay = Overlay()
         link = self._find(self.name)
@@ -200,7 +203,11 @@ class OverlayDevice:
             overlay.rules.update(rule for each in dump(rules.list_rules(family)) if (rule := rules.read_rule(each)))
             for answer in dump(routes.list_routes(family)):
                 route = routes.read_route(answer)
-                if route is not None and not _leads_to_task(route, device):
+                if (
+                    route is not None
+                    and not _leads_to_task(route, device)
+                    and route.destination not in SITE_DESTINATIONS
+                ):
                     overlay.routes.add(route)
         if not device:
             return overlay
@@ -222,15 +229,12 @@ class OverlayDevice:
         answer = self._netlink.get(links.get_link(name))
         return tunnels.read_link(answer) if answer else None
 
-    def underlay_mtu_bytes(self, address: str) -> int:
-        """Of the interface that has this address of the host."""
-        for answer in self._netlink.dump(addresses.list_addresses()):
-            found = addresses.read_address(answer)
-            if found is not None and found.address == address:
-                link = self._netlink.get(links.get_link_by_index(found.device))
-                if link is not None:
-                    self._missing_address = ""
-                    return min(tunnels.read_link(link).mtu_bytes, 65535)
+    def underlay_mtu_bytes(self, desired: DesiredNetwork) -> int:
+        """Of the interface that has the host's address."""
+        address = desired.local.address
+        if found := addresses.mtu_bytes_at(self._netlink, address):
+            self._missing_address = ""
+            return min(found, INTERNET_MTU_BYTES) if desired.config.stretched else found
         if address != self._missing_address:
             log.warning("no interface of this host has its underlay address %s now", address)
         self._missing_address = address

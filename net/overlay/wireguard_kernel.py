@@ -178,12 +178,13 @@ def _peer(peer: Peer, keepalive_seconds: int) -> bytes:
     parts = [
         attribute(_PEER_PUBLIC_KEY, peer.public_key),
         u32(_PEER_FLAGS, _PEER_REPLACE_ALLOWED_IPS),
-        attribute(_PEER_ENDPOINT, _socket_address(peer.endpoint, peer.port)),
+        attribute(_PEER_ENDPOINT, _socket_address(peer.endpoint, peer.port)) if peer.endpoint else b"",
         _u16(_PEER_KEEPALIVE, keepalive_seconds),
     ]
     family = socket.AF_INET6 if ":" in peer.inner else socket.AF_INET
-    packed = socket.inet_pton(family, peer.inner)
-    allowed = (_u16(_ALLOWED_FAMILY, family), attribute(_ALLOWED_ADDRESS, packed), u8(_ALLOWED_BITS, 8 * len(packed)))
+    address, bits = peer.allowed
+    packed = socket.inet_pton(family, address)
+    allowed = (_u16(_ALLOWED_FAMILY, family), attribute(_ALLOWED_ADDRESS, packed), u8(_ALLOWED_BITS, bits))
     return nest(0, *parts, nest(_PEER_ALLOWED_IPS, nest(0, *allowed)))
 
 

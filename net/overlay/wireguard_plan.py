@@ -31,9 +31,15 @@ class Peer(NamedTuple):
     """Another host's device of one epoch."""
 
     public_key: bytes
-    endpoint: str  # underlay address; empty where an observed one has none
+    endpoint: str  # underlay address; empty: it dials in
     port: int  # UDP
-    inner: str  # the only address that it may send from, and what is sent to it
+    inner: str  # the only address, or CIDR, that it may send from, and what is sent to it
+
+    @property
+    def allowed(self) -> tuple[str, int]:
+        """`inner` as address and prefix length."""
+        address, _, bits = self.inner.partition("/")
+        return address, int(bits or (128 if ":" in address else 32))
 
 
 class Observed(NamedTuple):
@@ -83,9 +89,13 @@ def _inner_address(ordinal: int, *, ipv6: bool) -> str:
 
 def overhead_bytes(desired: DesiredNetwork) -> int:
     """What WireGuard takes of every packet; counted as soon as it is being prepared, before anybody sends by it."""
-    if not desired.config.encryption.epochs:
-        return 0
-    return OVERHEAD_IPV6_BYTES if ":" in desired.local.address else OVERHEAD_BYTES
+    layers = bool(desired.config.encryption.epochs) + desired.config.stretched
+    return layers * wireguard_bytes(desired.local.address)
+
+
+def wireguard_bytes(address: str) -> int:
+    """What one device takes of a packet to an address of this family."""
+    return OVERHEAD_IPV6_BYTES if ":" in address else OVERHEAD_BYTES
 
 
 def remote_address(desired: DesiredNetwork, host: Host) -> str:
@@ -95,7 +105,7 @@ def remote_address(desired: DesiredNetwork, host: Host) -> str:
 
 def tunnel_source(desired: DesiredNetwork) -> str:
     """The VXLAN device's own address; empty while WireGuard is there: it may be either, as the route says."""
-    return "" if desired.config.encryption.epochs else desired.local.address
+    return "" if desired.config.encryption.epochs or desired.config.stretched else desired.local.address
 
 
 def accepts_clear(encryption: Encryption) -> bool:

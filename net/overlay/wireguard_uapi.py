@@ -31,12 +31,12 @@ def set_request(
     for key in removed:
         lines += [f"public_key={key.hex()}", "remove=true"]
     for peer in put:
-        bits = 128 if ":" in peer.inner else 32
+        address, bits = peer.allowed
         lines += [
             f"public_key={peer.public_key.hex()}",
-            f"endpoint={place_text(peer.endpoint, peer.port)}",
+            *([f"endpoint={place_text(peer.endpoint, peer.port)}"] if peer.endpoint else []),
             "replace_allowed_ips=true",
-            f"allowed_ip={peer.inner}/{bits}",
+            f"allowed_ip={address}/{bits}",
             f"persistent_keepalive_interval={keepalive_seconds}",
         ]
     return ("\n".join(lines) + "\n\n").encode()

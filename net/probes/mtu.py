@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 from net.model import DesiredNetwork, Host
+from net.overlay.wireguard_plan import wireguard_bytes
 from net.probes.mtu_plan import (
     COPIES,
     HOSTS_A_ROUND_MAX,
@@ -118,6 +119,8 @@ class PathMtu:
     ) -> float | None:
         """Seconds until the first of several copies was answered: a lost packet is not a swallowed one."""
         found: list[float] = []
+        if host.far:  # the probe travels inside of the tunnel between sites
+            packet_bytes -= wireguard_bytes(host.address)
 
         async def one() -> None:
             answer = await self._probe(host.address, packet_bytes, seconds)

@@ -8,14 +8,22 @@ may use the same private range, so a private address means nothing outside of it
 from __future__ import annotations
 
 import enum
+import re
+from collections.abc import Callable
 from functools import cache
 from ipaddress import ip_address
 
 from proto import objects_pb2 as objects
+from proto.rules.addresses import place_text
 
 ZONE_LABEL = "zone"
 # The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
 SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
+SITE_PORT = 51873  # UDP
+AUTOMATIC = "auto"  # in place of a public address: the one that the join comes from
+
+# (node id, private address) -> the address at which this host reaches that one.
+AddressOf = Callable[[str, str], str]
 
 
 class Path(enum.Enum):
@@ -23,6 +31,11 @@ class Path(enum.Enum):
     PUBLIC = "public"  # through the tunnel, to the other host's public address
     DIALLED_IN = "dialled in"  # through the tunnel that the other host keeps open
     RELAYED = "relayed"  # through the tunnels that both keep open to the relay
+
+
+def as_given(_node_id: str, address: str) -> str:
+    """The `AddressOf` of a cluster that is not stretched."""
+    return address
 
 
 def is_stretched(cluster: objects.Cluster | None) -> bool:
@@ -50,9 +63,29 @@ def address_from(here: objects.Node | None, there: objects.Node, stretched: bool
 
 def site_address(node: objects.Node) -> str:
     """Inside of the tunnel. It is of the private address's family, since a VXLAN device sends by one family only."""
-    return _site_address(node.network.ordinal, ipv6=":" in node.address)
+    return _site_address(node.network.ordinal, site_pool(node.address))
+
+
+def site_pool(address: str) -> str:
+    """Of hosts whose addresses are of this one's family."""
+    return SITE_POOL_IPV6 if ":" in address else SITE_POOL
+
+
+def public_place(node: objects.Node) -> str:
+    """As operators write it."""
+    return place_text(node.public_address, node.public_port) if node.public_port else node.public_address
+
+
+def read_public_place(text: str) -> tuple[str, int]:
+    """(IP address, port or 0) of "ADDRESS", "ADDRESS:PORT" or "[IPV6]:PORT". Raises ValueError."""
+    found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
+    if found is None:
+        return str(ip_address(text)), 0
+    if not 0 < int(found[3]) < 65_536:
+        raise ValueError(f"{found[3]} is not a port")
+    return str(ip_address(found[1] or found[2])), int(found[3])
 
 
 @cache  # one for each ordinal
-def _site_address(ordinal: int, *, ipv6: bool) -> str:
-    return str(ip_address((SITE_POOL_IPV6 if ipv6 else SITE_POOL).partition("/")[0]) + ordinal)
+def _site_address(ordinal: int, pool: str) -> str:
+    return str(ip_address(pool.partition("/")[0]) + ordinal)

@@ -111,9 +111,11 @@ class LeaderConnection:
         heartbeat_ms: int,
         silence_ms_max: int,
         host_count: Callable[[], int] = lambda: 0,
+        relay_heard: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
         """`known_leader`: from this host's own part in consensus; `candidates`: whom else to ask, the best first;
-        `host_count`: of the cluster, to go by until a leader has told the heartbeat."""
+        `host_count`: of the cluster, to go by until a leader has told the heartbeat; `relay_heard` gets the relay
+        between sites, as a host that knows the leader names it."""
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
@@ -126,6 +128,7 @@ class LeaderConnection:
         self._candidates = candidates
         self._leader_changed = leader_changed
         self._host_count = host_count
+        self._relay_heard = relay_heard
         self._configured_ms = heartbeat_ms
         self._configured_silence_ms_max = silence_ms_max
         self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
@@ -208,6 +211,7 @@ class LeaderConnection:
                 await self._peers.forget_unconnected(candidate.node_id)
             return
         if reply.node_id:
+            self._relay_heard(reply.relay_node_id)
             found.append(Leader(reply.node_id, reply.address, reply.api_port))
             scope.cancel()
 

@@ -11,6 +11,7 @@ from daemon.context import VoterContext, require_voter
 from daemon.doctor.raft_status import own_part
 from daemon.errors import Kind, Refused
 from daemon.identity.renewal_plan import sign_renewal
+from daemon.paths.directory import Paths
 from daemon.rpc.caller import Caller, require_node
 from daemon.rpc.service import Receive, Send
 from proto import control_pb2 as control
@@ -20,8 +21,13 @@ from proto import leaving_pb2 as leaving
 
 class MembershipApi:
     def __init__(
-        self, voter: VoterContext | None, leader: Callable[[], Leader | None], leader_moved: Callable[[Leader], None]
+        self,
+        voter: VoterContext | None,
+        leader: Callable[[], Leader | None],
+        leader_moved: Callable[[Leader], None],
+        paths: Paths,
     ) -> None:
+        self._paths = paths
         self._voter = voter
         self._leader = leader
         self._leader_moved = leader_moved
@@ -38,7 +44,10 @@ class MembershipApi:
         leader = self._leader()
         if leader is None:
             return host.FindLeaderReply()
-        return host.FindLeaderReply(node_id=leader.node_id, address=leader.address, api_port=leader.api_port)
+        relay = self._paths.sites.relay_node_id if self._paths.sites is not None else ""
+        return host.FindLeaderReply(
+            node_id=leader.node_id, address=leader.address, api_port=leader.api_port, relay_node_id=relay
+        )
 
     async def leader_moved(self, request: host.LeaderMovedRequest, caller: Caller) -> host.LeaderMovedReply:
         node_id = require_node(caller)

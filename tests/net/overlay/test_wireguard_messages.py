@@ -262,3 +262,12 @@ def test_in_a_large_cluster_only_hosts_with_endpoints_are_greeted(count: int, gr
     told = [(peer, len(call.args) > 3) for call in implementation.set_peers.call_args_list for peer in call.args[1]]
     assert sorted(peer for peer, _ in told) == sorted(device.peers.values())
     assert sum(keepalive for _, keepalive in told) == greeted and (device.peers[bytes([7]) * 32], True) in told
+
+
+def test_a_peer_that_dials_in_keeps_its_endpoint_and_a_relay_gets_a_range() -> None:
+    peer = Peer(KEY, "", 0, "198.19.0.0/16")
+    (told,) = decoded(netlink.set_peers(FAMILY, "fwx1", [peer], [])[0].body).get_attr("WGDEVICE_A_PEERS")
+    assert told.get_attr("WGPEER_A_ENDPOINT") is None
+    assert [each["addr"] for each in told.get_attr("WGPEER_A_ALLOWEDIPS")] == [peer.inner]
+    text = uapi.set_request(put=[peer]).decode()
+    assert "endpoint" not in text and f"allowed_ip={peer.inner}\n" in text

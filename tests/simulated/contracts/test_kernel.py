@@ -16,6 +16,7 @@ from net.errors import NetworkError
 from net.model import Balance, DesiredNetwork, LocalTask
 from net.netlink.namespaces import within_namespace
 from net.overlay.floating import FloatingAddresses
+from net.overlay.site_tunnel import SiteTunnel
 from net.probes import attempts
 from net.tasks.inside import InsideTasks
 from net.tasks.sockets import TaskSockets
@@ -33,6 +34,7 @@ from tests.simulated.world.kernel.inside import SimulatedInsideTasks, Sockets
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.links import Links
 from tests.simulated.world.simulation import simulated
+from tests.simulated.world.sites import SimulatedSiteTunnel
 
 KINDS = ["fake", pytest.param("real", marks=pytest.mark.root)]
 NO_PROCESS = 2**22 + 1_000_000
@@ -67,6 +69,7 @@ def test_the_fakes_have_the_real_signatures() -> None:
     assert_same_signatures(SimulatedInsideTasks, InsideTasks)
     assert_same_signatures(Sockets, TaskSockets, missing=("of_process", "within", "close"))
     assert_same_signatures(SimulatedFloatingAddresses, FloatingAddresses)
+    assert_same_signatures(SimulatedSiteTunnel, SiteTunnel)
 
 
 # ---- the network ------------------------------------------------------------------------------------------

@@ -275,7 +275,8 @@ def simulated_cluster(
         try:
             for number in range(hosts + workers):
                 cluster.add_host(worker=number >= hosts, labels=labels if number else None)
-            cluster.wait_steady()
+            if cluster.hosts:
+                cluster.wait_steady()
             yield cluster
             cluster.judge.finish()
             simulation.sleep(0)

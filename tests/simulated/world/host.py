@@ -22,6 +22,7 @@ from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process, Simulation
+from tests.simulated.world.sites import Site
 from tests.simulated.world.wires import Wires
 
 FIRST_ADDRESS = ipaddress.ip_address("198.18.0.0")
@@ -57,6 +58,7 @@ class Host:
         self.links = links
         self.name = name or f"host-{number}"
         self.address = str(FIRST_ADDRESS + number)
+        self.site = Site()
         self.folder = folder / self.name
         self.powered = True
         self.boots = 1

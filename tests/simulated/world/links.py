@@ -39,6 +39,7 @@ class Links:
         return bool(self._slow_s)
 
     def host_at(self, address: str) -> Host | None:
+        """Where hosts are in no sites; else see sites.py."""
         return next((host for host in self.hosts if host.address == address), None)
 
     def passes(self, source: Host, target: Host) -> bool:

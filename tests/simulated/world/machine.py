@@ -27,6 +27,7 @@ from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
 from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.sites import SimulatedSiteTunnel
 from tests.simulated.world.web import SimulatedWeb
 from tests.simulated.world.wires import DaemonWires, DirectPortal
 
@@ -52,6 +53,9 @@ class SimulatedMachine:
 
     def network(self, on_note: OnNote | None) -> SimulatedNetwork:
         return SimulatedNetwork(self._host, self._process, on_note)
+
+    def site_tunnel(self) -> SimulatedSiteTunnel:
+        return SimulatedSiteTunnel(self._host)
 
     def floating_addresses(self) -> SimulatedFloatingAddresses:
         return SimulatedFloatingAddresses(self._host)

@@ -13,6 +13,7 @@ from net.model import DesiredNetwork, Endpoint, Frontend
 from net.tasks.listeners import Listener
 from tests.simulated.world.kernel.programs import Shell
 from tests.simulated.world.kernel.system import SimulatedSystem
+from tests.simulated.world.sites import Device
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -38,6 +39,7 @@ class Kernel:
         self.interfaces: dict[str, str] = {}  # task id -> address
         self.floating: dict[str, float] = {}  # address -> when it expires
         self.wireguard_epochs: tuple[int, ...] = ()  # that have a device
+        self.site_device: Device | None = None  # of the tunnel between sites
         self.listeners: dict[Listener, str] = {}  # of the host's own programs, with their names
         self.network: SimulatedNetwork | None = None  # of the daemon that runs
         self.observers: list[Callable[[str, str], None]] = []
@@ -137,7 +139,7 @@ class Kernel:
             self.touch()
 
     def _lose_all(self) -> None:
-        self.wireguard_epochs = ()
+        self.wireguard_epochs, self.site_device = (), None
         self.program(None, DesiredIndex())
         for task_id in list(self.interfaces):
             self.detach(task_id)

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from net.model import Endpoint
+from tests.simulated.world.sites import host_at
 
 if TYPE_CHECKING:
     from tests.simulated.world.cluster import Cluster
@@ -163,7 +164,7 @@ def _host_of(source: Host, backend: Endpoint) -> Host:
     if known is not None and known.local.node_id == backend.node_id:
         return source
     address = next((each.address for each in known.hosts if each.node_id == backend.node_id), "") if known else ""
-    target = source.links.host_at(address)
+    target = host_at(source, address)
     if target is None or not _sends(source, target) or not _sends(target, source):
         raise ConnectionError(f"{source.name} does not reach {backend.task_name}")
     return target
@@ -173,7 +174,7 @@ def _sends(source: Host, target: Host) -> bool:
     ours, theirs = source.kernel.applied, target.kernel.applied
     if ours is None or theirs is None or not source.links.passes(source, target):
         return False
-    if not any((each.node_id, each.address) == (theirs.local.node_id, target.address) for each in ours.hosts):
+    if not any(each.node_id == theirs.local.node_id and host_at(source, each.address) is target for each in ours.hosts):
         return False
     epoch = ours.config.encryption.sending
     if not epoch:

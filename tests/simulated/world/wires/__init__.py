@@ -15,7 +15,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import certificate_pem
 from daemon.identity.tls import NodeTls
 from daemon.rpc.access import Gate
-from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, foreign_options
+from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, foreign_options
 from net.probes.socket import OnNote
 from proto.rules.addresses import place_text
 from tests.simulated.world.simulation import Process, current_process
@@ -136,7 +136,8 @@ class SimulatedPeers(Peers):
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
         thread = Owner(self._owner.host, current_process())  # it gets its answers while the main loop is stalled
-        return BlockingChannel(thread, place_text(address, port), self._credentials(), channel_options(node_id))
+        where, options = self._way(node_id, address, port)
+        return BlockingChannel(thread, where, self._credentials(), options)
 
 
 def _credentials(tls: NodeTls) -> Credentials:

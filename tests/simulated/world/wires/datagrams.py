@@ -10,6 +10,7 @@ import trio
 
 from net.probes import frame as frames
 from net.probes.socket import PROBE_SECONDS_MAX, OnNote
+from tests.simulated.world.sites import host_at, source_address
 from tests.simulated.world.wires.tcp import Act, Owner
 
 if TYPE_CHECKING:
@@ -59,12 +60,12 @@ class SimulatedProbes:
         host, answers, answered = self._host, [], trio.Event()
         if host.wires.responder is not self:
             return None
-        far = host.links.host_at(address)
+        far = host_at(host, address)
         far = far or next((each for each in host.links.hosts if address in each.wires.other_addresses), None)
-        source = host.address
+        source = source_address(host, address)
 
         def hear(content: bytes) -> None:
-            if host.address == source:
+            if source_address(host, address) == source:
                 self._owner.run(lambda: (answers.append(content), answered.set()))
 
         def arrive() -> None:

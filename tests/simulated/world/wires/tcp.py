@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.sites import host_at, source_address
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -152,7 +153,11 @@ class End:
         if self.address is None:
             return True
         host, far = self._host, self.peer._host
-        if host.address != self.address or far.address != self.peer.address:
+        if host.site.name or host.kernel.site_device is not None:
+            through_router = self.peer.address == far.site.outside_address  # which knows the connection
+            if not through_router and host_at(host, self.peer.address) is not far:
+                return False
+        elif host.address != self.address or far.address != self.peer.address:
             return False
         return host.links.passes(host, far) and self._place not in host.links.dropped_ports
 
@@ -210,10 +215,11 @@ class Dial:
         owner, host = self._owner, self._owner.host
         if self.cancelled or not (owner.process is None or owner.process.alive):
             return
-        far = host.links.host_at(self._address)
+        far = host_at(host, self._address)
 
         def come_back() -> None:
-            reached = far is not None and far.address == self._address and self._place not in host.links.dropped_ports
+            there = far is not None and host_at(host, self._address) is far
+            reached = there and self._place not in host.links.dropped_ports
             if reached and passes(host, far) and passes(far, host):
                 self._accept(far)
             else:
@@ -231,7 +237,7 @@ class Dial:
             self._answered(None)
             return
         listener, accept = far.wires.listeners[self._place]
-        near_end = End(owner, self._address and owner.host.address, self._place)
+        near_end = End(owner, self._address and source_address(owner.host, self._address), self._place)
         far_end = End(listener, self._address, self._place)
         near_end.peer, far_end.peer = far_end, near_end
         accept(far_end)

@@ -1,0 +1,34 @@
+"""Whom a host's tunnel between sites has as peers. Pure."""
+
+from __future__ import annotations
+
+from net.overlay.site_tunnel import SitePeer
+from net.overlay.wireguard_keys import KEY_BYTES
+from net.overlay.wireguard_plan import Peer
+from proto import objects_pb2 as objects
+from proto.rules.paths import SITE_PORT, Path, path_between, site_address, site_pool
+
+# Routers forget an idle UDP flow after 30 s. It is also how long a peer may send to a router's former address.
+KEEPALIVE_SECONDS = 15
+
+
+def peer_of(own: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | None:
+    """None where the two have no tunnel of their own.
+
+    A host without a public address sends all that no other peer takes to the relay, and takes that from it. So both
+    ends of a path must use the same one, also where it is in their own zone."""
+    path, dials = path_between(own, node, True), not own.public_address
+    to_relay = dials and node.meta.id == relay_id
+    for_relay = not node.public_address and own.meta.id == relay_id
+    if node.meta.id == own.meta.id or len(node.site_key) != KEY_BYTES:
+        return None
+    if path is Path.PUBLIC:
+        endpoint, port = node.public_address, node.public_port or SITE_PORT
+    elif to_relay:
+        endpoint, port = node.address, SITE_PORT
+    elif path is Path.DIALLED_IN or for_relay:
+        endpoint, port = "", 0
+    else:
+        return None
+    inner = site_pool(node.address) if to_relay else site_address(node)
+    return SitePeer(node.meta.id, Peer(node.site_key, endpoint, port, inner), KEEPALIVE_SECONDS if dials else 0)

@@ -1,0 +1,45 @@
+"""The chains that keep the addresses of the tunnel between sites inside of it, and tasks out of it; pure.
+
+Hosts trust such an address as they trust each other's private ones. WireGuard lets a peer send from its own only.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+
+from net.firewall.chains import rule
+from net.firewall.vouching import BEFORE_FILTERS, MARK
+from net.model import Host
+from net.nftables import expressions as nft
+from net.nftables.families import Family, underlay_families
+from net.nftables.ruleset import FORWARD, INPUT, POSTROUTING, PREROUTING, Chain, Hook
+from proto.rules.paths import SITE_PORT, site_pool
+
+CHAINS = ("sites_in", "sites_input", "sites_forward", "sites_out")
+_ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+
+
+def site_chains(local: Host, families: Sequence[Family], device: str) -> dict[str, Chain]:
+    """Of a stretched cluster. `device`: the name of the tunnel's."""
+    family, pool = underlay_families(families)[":" in local.address], site_pool(local.address)
+    inside = nft.from_interface(device)
+    not_in, not_out = (
+        way(device, unequal=True) + way("lo", unequal=True) for way in (nft.from_interface, nft.to_interface)
+    )
+    to_port = nft.is_udp() + nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", SITE_PORT))
+    published = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
+    forward = (
+        rule("relayed between two sites", inside, nft.to_interface(device), _ACCEPT),
+        rule("replies", nft.is_reply(), _ACCEPT),
+        rule("nothing else enters the tunnel", family.to_pool(pool), nft.verdict(nft.GOTO, "not_allowed")),
+        rule("other sites use published ports", inside, published, _ACCEPT),
+        rule("this host is no router for other sites", inside, _DROP),
+    )
+    chains = (
+        Chain((rule("forged", not_in, family.from_pool(pool), _DROP),), Hook("filter", PREROUTING, -301)),
+        Chain((rule("hosts dial in from any address", to_port, MARK),), Hook("filter", INPUT, BEFORE_FILTERS)),
+        Chain(forward, Hook("filter", FORWARD, -4)),
+        Chain((rule("never in the clear", not_out, family.to_pool(pool), _DROP),), Hook("filter", POSTROUTING, 120)),
+    )
+    return dict(zip(CHAINS, chains, strict=True))

@@ -1,0 +1,33 @@
+"""The routes and sizes of the tunnel between sites; pure."""
+
+from __future__ import annotations
+
+from ipaddress import ip_network
+
+from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, TABLE_MAIN, Route
+from net.overlay.wireguard_plan import wireguard_bytes
+from proto.rules.paths import SITE_POOL, SITE_POOL_IPV6, site_pool
+
+INTERNET_MTU_BYTES = 1500  # no path between sites carries more, whatever a host's interface does
+# Daemons' TCP segments fit a path of 1280 bytes. Their session must work before the path has been measured.
+SEGMENT_BYTES_MAX = 1280 - 80 - 60
+
+_HALVES = {pool: tuple(map(str, ip_network(pool).subnets())) for pool in (SITE_POOL, SITE_POOL_IPV6)}
+SITE_DESTINATIONS = frozenset(each for pool, halves in _HALVES.items() for each in (pool, *halves))
+
+
+def guard_route(address: str) -> Route:
+    """What the device does not take, because it is not there, is never sent in the clear to some default gateway.
+    `address`: any of the hosts' family."""
+    return Route(TABLE_MAIN, site_pool(address), ROUTE_UNREACHABLE, "", 0, "")
+
+
+def site_routes(address: str, device: int) -> list[Route]:
+    """Two halves, which are more specific than the guard. `address`: this host's, inside."""
+    halves = _HALVES[site_pool(address)]
+    return [Route(TABLE_MAIN, half, ROUTE_UNICAST, "", device, address, 0, SEGMENT_BYTES_MAX) for half in halves]
+
+
+def device_mtu_bytes(underlay_bytes: int, address: str) -> int:
+    """`underlay_bytes`: of the host's interface; 0: not known."""
+    return min(underlay_bytes or INTERNET_MTU_BYTES, INTERNET_MTU_BYTES) - wireguard_bytes(address)

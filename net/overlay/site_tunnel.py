@@ -1,0 +1,118 @@
+"""The WireGuard device through which a host reaches other sites, with its routes.
+
+It lies below the overlay and apart from it: consensus and the session need it before the host knows anything else of
+its network, and its key never changes.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from operator import attrgetter
+from pathlib import Path
+
+from net.addresses import site_interface
+from net.errors import NetworkError
+from net.keyed import Follower
+from net.netlink import routes
+from net.netlink.addresses import mtu_bytes_at
+from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.overlay.site_plan import device_mtu_bytes, guard_route, site_routes
+from net.overlay.wireguard_links import Implementation, WireGuardLinks
+from net.overlay.wireguard_plan import Observed, Peer
+from proto.rules.paths import SITE_POOL, SITE_POOL_IPV6, SITE_PORT
+
+PEER_KEY = attrgetter("node_id")
+
+
+@dataclass(frozen=True, slots=True)
+class SitePeer:
+    node_id: str
+    peer: Peer
+    keepalive_seconds: int = 0
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class DesiredTunnel:
+    private_key: bytes
+    address: str  # of this host, inside
+    underlay_address: str  # of this host, on its interface
+    peers: Collection[SitePeer]  # `Keyed` by PEER_KEY, so that one change among thousands costs little
+
+
+class SiteTunnel:
+    """Blocking; not safe for several threads at once. Its methods raise NetworkError."""
+
+    def __init__(self, prefix: str, run_folder: Path) -> None:
+        self._name = site_interface(prefix)
+        self._netlink = Netlink(PROTOCOL_ROUTE)
+        self._links = WireGuardLinks(run_folder)
+        self._peers = Follower[SitePeer](PEER_KEY)
+        self._left: tuple[DesiredTunnel, Implementation] | None = None  # without peers; None: nothing is known
+
+    def close(self) -> None:
+        self._netlink.close()
+        self._links.close()
+
+    def apply(self, desired: DesiredTunnel, *, compare: bool) -> None:
+        """With `compare`, by what the device has, else by what it was told before."""
+        left, self._left = self._left, None
+        basis, changes = replace(desired, peers=()), self._peers.advance(desired.peers)
+        put = [after for _, after in changes if after]
+        removed = {before.peer.public_key for before, _ in changes if before} - {each.peer.public_key for each in put}
+        if left is not None and left[0] == basis and not compare:
+            implementation = left[1]
+        else:
+            implementation, observed = self._mend(desired)
+            told = {each.node_id for each in put}
+            put += [e for e in desired.peers if e.node_id not in told and (left is None or not _has(observed, e.peer))]
+            removed = observed.peers.keys() - {each.peer.public_key for each in desired.peers}
+        if removed:
+            implementation.set_peers(self._name, (), removed)
+        for seconds in sorted({each.keepalive_seconds for each in put}):
+            implementation.set_peers(self._name, [e.peer for e in put if e.keepalive_seconds == seconds], (), seconds)
+        self._left = basis, implementation
+
+    def remove(self) -> None:
+        self._left = None
+        self._links.remove(self._name)
+        guards = [routes.delete_route(guard_route(pool)) for pool in (SITE_POOL, SITE_POOL_IPV6)]
+        for _, error in self._netlink.ask_all(guards):
+            if error.code not in (errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
+                raise error
+
+    def _mend(self, desired: DesiredTunnel) -> tuple[Implementation, Observed]:
+        self._netlink.ask(routes.new_route(guard_route(desired.address)))
+        try:
+            link, observed, implementation, made = self._links.ensure(self._name)
+        except OSError as error:
+            raise NetworkError(f"make WireGuard device {self._name}: {error}") from error
+        # The device has clamped the key (RFC 7748, section 5), which changes its first and last byte.
+        if (observed.private_key[1:-1], observed.port) != (desired.private_key[1:-1], SITE_PORT):
+            if observed.port != SITE_PORT:
+                _require_free_port()
+            implementation.set_identity(self._name, desired.private_key, SITE_PORT)
+        underlay_bytes = mtu_bytes_at(self._netlink, desired.underlay_address)
+        self._links.mend(link, desired.address, device_mtu_bytes(underlay_bytes, desired.address))
+        if made:
+            implementation.came_up(self._name, SITE_PORT)
+        for route in site_routes(desired.address, link.number):
+            self._netlink.ask(routes.new_route(route))
+        return implementation, observed
+
+
+def _require_free_port() -> None:
+    """A device that is down takes its port without trying it."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
+        try:
+            trial.bind(("", SITE_PORT))
+        except OSError as error:
+            raise NetworkError(f"another program has UDP port {SITE_PORT}, which WireGuard needs; stop it") from error
+
+
+def _has(observed: Observed, peer: Peer) -> bool:
+    """Its endpoint is not compared: that follows the address that the peer's packets come from."""
+    there = observed.peers.get(peer.public_key)
+    return there is not None and there.inner == peer.allowed[0]

@@ -1,0 +1,174 @@
+"""Clusters whose sites are behind routers and all use the same private addresses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from proto import objects_pb2 as objects
+from proto.rules.paths import is_stretched
+from tests.simulated.site import APP, WEB, running
+from tests.simulated.stretched import HOME, NAT, form, join, new_host, place_options, relay_of
+from tests.simulated.volumes import replicated
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.kernel.traffic import Load
+
+CLOUDS = [("a", NAT), ("b", NAT), ("c", NAT)]
+HOMES = [("home", HOME), ("office", HOME)]
+
+
+@pytest.fixture
+def empty(make_cluster: Callable[..., Cluster]) -> Cluster:
+    return make_cluster(hosts=0)
+
+
+def serve_everywhere(cluster: Cluster) -> Load:
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=len(cluster.hosts)))
+    return Load(cluster, WEB)
+
+
+def test_the_relay_is_replaced_when_it_fails_and_leads_too(empty: Cluster) -> None:
+    first, *others = form(empty, CLOUDS, HOMES)
+    load = serve_everywhere(empty)
+    assert not load.failures and relay_of(empty) is first and len({host.address for host in empty.hosts}) == 1
+    at_home = {each.id for host in others[2:] for each in host.containerd.running()}
+    load.deregister(first)
+    first.cut_power()
+    assert empty.wait(lambda: relay_of(empty) is not first, "another host relays") < 10
+    assert empty.wait(lambda: not load.failing, "all tasks reach each other") < 5
+    empty.make_whole()
+    assert relay_of(empty) is not first and at_home <= running(empty)
+
+
+def test_a_home_finds_the_next_relay_to_voters_without_a_public_address(empty: Cluster) -> None:
+    _, relay, spare, _ = form(empty, [("home", HOME)], [("a", NAT), ("b", NAT), ("office", HOME)])
+    relay.cut_power()
+    empty.wait(lambda: relay_of(empty) is spare, "the other public host relays")
+    assert empty.wait_steady() < 10
+
+
+def test_a_volume_of_one_home_fails_over_to_its_copy_in_another(empty: Cluster) -> None:
+    _, home, office = form(empty, CLOUDS[:1], HOMES)
+    data = replicated(empty, home)
+    assert data.copies == [office]
+    home.cut_power()
+    data.wait_write(office)
+
+
+def test_a_host_finds_voters_that_it_has_never_heard_of(empty: Cluster) -> None:
+    _, home = form(empty, CLOUDS[:1], HOMES[:1])
+    home.cut_power()
+    for place in CLOUDS[1:]:
+        join(empty, new_host(empty, *place), "voter")
+    empty.wait_steady()
+    empty.fairway("raft", "transfer", "host-3")
+    home.power_on()
+    assert empty.wait_steady() < 15
+
+
+def test_removed_hosts_learn_so_although_no_tunnel_takes_them(empty: Cluster) -> None:
+    _, home, office = form(empty, CLOUDS[:1], HOMES)
+    empty.fairway("leave", "--force", host=office)
+    assert office.kernel.site_device is None
+    empty.links.partition([home])
+    empty.fairway("node", "rm", "--force", home.name)
+    empty.sleep(10)
+    assert not empty.hosts[0].kernel.site_device.peers
+    empty.links.heal()
+    empty.wait(lambda: home.daemon.parts is None and home.kernel.site_device is None, "it has left", 30)
+
+
+def test_a_host_comes_back_once_its_wrong_zone_is_corrected(empty: Cluster) -> None:
+    _, _, home = form(empty, CLOUDS[:1], [("home", HOME), ("home", HOME)])
+    assert "use --force" in empty.fairway("node", "label", home.name, "zone=a", ok=False).stderr
+    assert "cannot be in one zone" in empty.fairway("node", "label", "-f", "host-2", "zone=a", ok=False).stderr
+    empty.fairway("node", "label", "--force", home.name, "zone=a")
+    empty.wait(lambda: empty.node(home).state == objects.NODE_STATE_DOWN, "it is cut off")
+    empty.fairway("node", "label", "--force", home.name, "zone=home")
+    assert empty.wait_steady() < 25
+
+
+def test_what_cannot_work_is_refused(empty: Cluster) -> None:
+    (first,) = form(empty, CLOUDS[:1], [])
+    host = new_host(empty, "home", HOME)
+    own = place_options(host)
+    for role, options, words in (
+        ("voter", own, "voters in different zones each need a public address, and host-2 would have none"),
+        ("worker", own[:2], "needs a zone, since the cluster has several sites"),
+        ("worker", [*own, "--public-address", first.site.outside_address], "is the public address of host-1 already"),
+        ("worker", [*own, "--public-address", "home.example"], "is not an IP address"),
+        ("worker", [*own, "--public-address", "2001:db8::1"], "must be an IPv4 address"),
+        ("worker", [*own, "--public-address", "198.19.0.7"], "which the tunnel between sites uses"),
+    ):
+        assert words in join(empty, host, role, *options, ok=False).stderr
+    host.kernel.wireguard_problem = "this kernel has no WireGuard"
+    join(empty, host, "worker")
+    assert "reaches no other site: this kernel has no WireGuard" in empty.fairway("check", host=host, ok=False).stdout
+    assert (
+        "only host with a public address" in empty.fairway("node", "public-address", "host-1", "none", ok=False).stderr
+    )
+    host.kernel.wireguard_problem = ""
+    other = new_host(empty, "b", NAT)
+    join(empty, other, "worker", *place_options(other)[:-1], "auto")
+    assert empty.node(other).public_address == other.site.outside_address
+    empty.wait_steady()
+
+
+def test_zones_become_sites_only_once_every_voter_has_a_public_address(cluster: Cluster) -> None:
+    for number, host in enumerate(cluster.hosts):
+        cluster.fairway("node", "label", host.name, f"zone=z{number}")
+        host.site.outside_address = f"203.0.113.{number + 1}"
+    serve_everywhere(cluster)
+    before = running(cluster)
+    for host in cluster.hosts:
+        cluster.sleep(1)
+        assert not any(each.kernel.site_device for each in cluster.hosts)
+        done = cluster.fairway("node", "public-address", host.name, host.site.outside_address)
+        assert ("until every voter" in done.stderr) == (host is not cluster.hosts[-1])
+    cluster.sleep(10)
+    assert all(len(each.kernel.site_device.peers) == 2 for each in cluster.hosts)
+    assert cluster.is_steady() and running(cluster) == before and not Load(cluster, WEB).failing
+
+
+def test_one_zone_is_no_site_any_more_without_a_public_address(single: Cluster) -> None:
+    (host,) = single.hosts
+    single.fairway("node", "public-address", host.name, "203.0.113.1:51900")
+    single.wait(lambda: host.kernel.site_device, "it has the tunnel")
+    assert "203.0.113.1:51900" in single.fairway("node", "show", host.name).stdout
+    single.fairway("node", "public-address", host.name, "none")
+    single.wait(lambda: not host.kernel.site_device, "the tunnel is gone")
+    assert not any(map(is_stretched, single.store.table(objects.Cluster)))
+
+
+def test_voters_behind_one_router_need_one_forwarded_port_at_most(empty: Cluster) -> None:
+    hosts = form(empty, [("home", NAT), ("home", HOME), ("home", HOME)], [("a", NAT), ("office", HOME)])
+    empty.fairway("raft", "transfer", "host-2")
+    empty.wait_steady()
+    assert not serve_everywhere(empty).failures and relay_of(empty) is hosts[0]
+
+
+def test_a_relay_that_only_the_leader_reaches_is_replaced(empty: Cluster) -> None:
+    first, closed, *_ = form(empty, CLOUDS[:1], [CLOUDS[1], *HOMES])
+    empty.fairway("node", "label", closed.name, "relay=true")
+    empty.wait(lambda: relay_of(empty) is closed, "the preferred host relays")
+    closed.site.inbound = False  # as by a security group
+    assert empty.wait(lambda: relay_of(empty) is first, "the other one relays") < 30
+    empty.sleep(30)
+    assert relay_of(empty) is first and "UDP port 51873" in empty.fairway("doctor", ok=False).stdout
+
+
+def test_a_stretched_cluster_is_restored_at_another_public_address(empty: Cluster, passphrase: str) -> None:
+    first, home = form(empty, CLOUDS[:1], HOMES[:1])
+    backup = str(empty.folder / "backup")
+    empty.fairway("backup", "create", backup, "--passphrase-file", passphrase)
+    first.cut_power()
+    new = new_host(empty, "b", NAT)
+    restore = ("restore", backup, "--passphrase-file", passphrase, "--no-context", "--yes")
+    assert "needs a zone" in empty.fairway(*restore, host=new, ok=False).stderr
+    empty.fairway(*restore, *place_options(new), host=new)
+    assert empty.node(home) is not None, "it has the same private address, in another zone"
+    empty.wait(lambda: not home.daemon.parts.link.connection.connected, "its session ends")
+    join(empty, home, "worker")
+    empty.wait(lambda: home.daemon.parts.link.connection.connected and relay_of(empty) is new, "it is back", 15)
