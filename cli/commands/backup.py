@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
-from cli.feature_level import require_public_addresses
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal

@@ -6,7 +6,6 @@ import argparse
 import os
 import sys
 
-from cli.feature_level import require_public_addresses
 from cli import contexts
 from cli.commands.alerts import firing, print_firing
 from cli.commands.doctor import warn_about_host
@@ -15,7 +14,7 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import MONITORING_LEVEL
+from cli.feature_level import MONITORING_LEVEL, require_public_addresses
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from proto import control_pb2, leaving_pb2, objects_pb2

@@ -7,12 +7,11 @@ import sys
 import time
 from collections.abc import Sequence
 
-from cli.feature_level import SITES_LEVEL, require_level
-from proto.rules.paths import is_stretched, public_place
 from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.printing import devices as device_lines
 from cli.printing import output, words
@@ -20,6 +19,7 @@ from cli.progress.live import Live
 from cli.progress.stages import drain_progress
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, objects_pb2
+from proto.rules.paths import is_stretched, public_place
 
 REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
@@ -283,7 +283,9 @@ def public_address(options: argparse.Namespace) -> int:
     node = cluster.ask(asked, repeatable=True).UpdateNode(request).node
     if address and not is_stretched(cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster):
         output.warn("zones keep using private addresses until every voter has a public one")
-    return _changed(options, node, f"has the public address {public_place(node)}" if address else "has no public address")
+    return _changed(
+        options, node, f"has the public address {public_place(node)}" if address else "has no public address"
+    )
 
 
 def _set_availability(
