@@ -367,11 +367,17 @@ class UpdateNodeRequest(_message.Message):
     SET_LABELS_FIELD_NUMBER: _builtins.int
     REMOVE_LABELS_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     availability: _nodes_pb2.Availability.ValueType
     """unspecified: as it is"""
     reason: _builtins.str
     """of a cordon or drain"""
+    public_address: _builtins.str
+    """ADDRESS[:PORT]; empty: none; absent: as it is"""
+    force: _builtins.bool
+    """also into a zone that has hosts, in a stretched cluster"""
     @_builtins.property
     def set_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -384,12 +390,16 @@ class UpdateNodeRequest(_message.Message):
         set_labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         remove_labels: _abc.Iterable[_builtins.str] | None = ...,
         reason: _builtins.str = ...,
+        public_address: _builtins.str | None = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_public_address", b"_public_address", "public_address", b"public_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "node", b"node", "reason", b"reason", "remove_labels", b"remove_labels", "set_labels", b"set_labels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_public_address", b"_public_address", "availability", b"availability", "force", b"force", "node", b"node", "public_address", b"public_address", "reason", b"reason", "remove_labels", b"remove_labels", "set_labels", b"set_labels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__public_address: _TypeAlias = _typing.Literal["public_address"]  # noqa: Y015
+    _WhichOneofArgType__public_address: _TypeAlias = _typing.Literal["_public_address", b"_public_address"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__public_address) -> _WhichOneofReturnType__public_address | None: ...
 
 Global___UpdateNodeRequest: _TypeAlias = UpdateNodeRequest  # noqa: Y015
 

@@ -49,12 +49,15 @@ class InitialiseRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     cluster_name: _builtins.str
     node_name: _builtins.str
     """empty: host name"""
     address: _builtins.str
     """empty: the address of the default route's interface"""
+    public_address: _builtins.str
+    """ADDRESS[:PORT]; empty: that of fairwayd.toml, or none"""
     strict: _builtins.bool
     """no tokens in the reply, strict ones later, and every limit of `Allow`"""
     @_builtins.property
@@ -71,11 +74,12 @@ class InitialiseRequest(_message.Message):
         address: _builtins.str = ...,
         network: _nodes_pb2.NetworkSettings | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        public_address: _builtins.str = ...,
         strict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "public_address", b"public_address", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -151,12 +155,15 @@ class JoinClusterRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _builtins.int
     NODE_NAME_FIELD_NUMBER: _builtins.int
     ADVERTISE_ADDRESS_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """host or host:port of the join port of any voter"""
     token: _builtins.str
     node_name: _builtins.str
     advertise_address: _builtins.str
+    public_address: _builtins.str
+    """ADDRESS[:PORT] or "auto"; empty: that of fairwayd.toml, or none"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -166,11 +173,12 @@ class JoinClusterRequest(_message.Message):
         token: _builtins.str = ...,
         node_name: _builtins.str = ...,
         advertise_address: _builtins.str = ...,
+        public_address: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "advertise_address", b"advertise_address", "labels", b"labels", "node_name", b"node_name", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "advertise_address", b"advertise_address", "labels", b"labels", "node_name", b"node_name", "public_address", b"public_address", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
