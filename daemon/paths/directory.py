@@ -28,6 +28,7 @@ class Paths:
         self.node_id = node_id
         self.sites: objects.Sites | None = None  # None: the cluster is not stretched
         self.nodes = Keyed(node_key)
+        self.complete = False  # else `nodes` are only those of the roster
         self.changed = trio.Event()  # then replaced
         self._cluster_id = cluster_id
         self._view = view
@@ -113,7 +114,7 @@ class Paths:
         ids, ordinals = set(map(node_key, listed)), {node.network.ordinal for node in listed}
         viewed = (node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals)
         self._take([*viewed, *listed] if sites is not None else (), list(self.nodes))
-        self.sites = sites
+        self.sites, self.complete = sites, self._view.cluster is not None
 
     def _take(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
         put, removed = list(put), list(removed)

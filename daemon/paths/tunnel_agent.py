@@ -129,7 +129,8 @@ class TunnelAgent:
         return rerouted
 
     async def _apply(self, own: objects.Node) -> None:
-        desired = DesiredTunnel(private_site_key(self._identity.key), site_address(own), own.address, self._peers)
+        key = private_site_key(self._identity.key)
+        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.paths.complete)
         began_s, problem = trio.current_time(), ""
         compare = began_s >= self._check_at_s
         try:

@@ -40,6 +40,7 @@ class DesiredTunnel:
     address: str  # of this host, inside
     underlay_address: str  # of this host, on its interface
     peers: Collection[SitePeer]  # `Keyed` by PEER_KEY, so that one change among thousands costs little
+    complete: bool = True  # else the device keeps peers that are not listed, with their sessions and endpoints
 
 
 class SiteTunnel:
@@ -68,7 +69,8 @@ class SiteTunnel:
             implementation, observed = self._mend(desired)
             told = {each.node_id for each in put}
             put += [e for e in desired.peers if e.node_id not in told and (left is None or not _has(observed, e.peer))]
-            removed = observed.peers.keys() - {each.peer.public_key for each in desired.peers}
+            if desired.complete:
+                removed = observed.peers.keys() - {each.peer.public_key for each in desired.peers}
         if removed:
             implementation.set_peers(self._name, (), removed)
         for seconds in sorted({each.keepalive_seconds for each in put}):

@@ -42,6 +42,7 @@ def test_the_relay_is_replaced_when_it_fails_and_leads_too(empty: Cluster) -> No
     assert relay_of(empty) is not first and at_home <= running(empty)
 
 
+@pytest.mark.release
 def test_a_home_finds_the_next_relay_to_voters_without_a_public_address(empty: Cluster) -> None:
     _, relay, spare, _ = form(empty, [("home", HOME)], [("a", NAT), ("b", NAT), ("office", HOME)])
     relay.cut_power()
@@ -49,6 +50,7 @@ def test_a_home_finds_the_next_relay_to_voters_without_a_public_address(empty: C
     assert empty.wait_steady() < 10
 
 
+@pytest.mark.release
 def test_a_volume_of_one_home_fails_over_to_its_copy_in_another(empty: Cluster) -> None:
     _, home, office = form(empty, CLOUDS[:1], HOMES)
     data = replicated(empty, home)
@@ -57,6 +59,7 @@ def test_a_volume_of_one_home_fails_over_to_its_copy_in_another(empty: Cluster) 
     data.wait_write(office)
 
 
+@pytest.mark.release
 def test_a_host_finds_voters_that_it_has_never_heard_of(empty: Cluster) -> None:
     _, home = form(empty, CLOUDS[:1], HOMES[:1])
     home.cut_power()
@@ -80,6 +83,7 @@ def test_removed_hosts_learn_so_although_no_tunnel_takes_them(empty: Cluster) ->
     empty.wait(lambda: home.daemon.parts is None and home.kernel.site_device is None, "it has left", 30)
 
 
+@pytest.mark.release
 def test_a_host_comes_back_once_its_wrong_zone_is_corrected(empty: Cluster) -> None:
     _, _, home = form(empty, CLOUDS[:1], [("home", HOME), ("home", HOME)])
     assert "use --force" in empty.fairway("node", "label", home.name, "zone=a", ok=False).stderr
@@ -142,6 +146,7 @@ def test_one_zone_is_no_site_any_more_without_a_public_address(single: Cluster) 
     assert not any(map(is_stretched, single.store.table(objects.Cluster)))
 
 
+@pytest.mark.release
 def test_voters_behind_one_router_need_one_forwarded_port_at_most(empty: Cluster) -> None:
     hosts = form(empty, [("home", NAT), ("home", HOME), ("home", HOME)], [("a", NAT), ("office", HOME)])
     empty.fairway("raft", "transfer", "host-2")
@@ -149,6 +154,7 @@ def test_voters_behind_one_router_need_one_forwarded_port_at_most(empty: Cluster
     assert not serve_everywhere(empty).failures and relay_of(empty) is hosts[0]
 
 
+@pytest.mark.release
 def test_a_relay_that_only_the_leader_reaches_is_replaced(empty: Cluster) -> None:
     first, closed, *_ = form(empty, CLOUDS[:1], [CLOUDS[1], *HOMES])
     empty.fairway("node", "label", closed.name, "relay=true")
@@ -159,6 +165,7 @@ def test_a_relay_that_only_the_leader_reaches_is_replaced(empty: Cluster) -> Non
     assert relay_of(empty) is first and "UDP port 51873" in empty.fairway("doctor", ok=False).stdout
 
 
+@pytest.mark.release
 def test_a_stretched_cluster_is_restored_at_another_public_address(empty: Cluster, passphrase: str) -> None:
     first, home = form(empty, CLOUDS[:1], HOMES[:1])
     backup = str(empty.folder / "backup")
@@ -172,3 +179,14 @@ def test_a_stretched_cluster_is_restored_at_another_public_address(empty: Cluste
     empty.wait(lambda: not home.daemon.parts.link.connection.connected, "its session ends")
     join(empty, home, "worker")
     empty.wait(lambda: home.daemon.parts.link.connection.connected and relay_of(empty) is new, "it is back", 15)
+
+
+def test_a_new_daemon_keeps_the_peers_that_dialled_in(empty: Cluster) -> None:
+    first, *_ = form(empty, CLOUDS[:1], HOMES)
+    empty.sleep(5)
+    counts = set()
+    empty.links.on_change.append(lambda: counts.add(len(first.kernel.site_device.peers)))
+    first.kill_daemon()
+    first.start_daemon()
+    empty.wait_steady()
+    assert counts <= {2}

@@ -198,7 +198,7 @@ def test_a_second_host_behind_the_same_router_joins(sites: Cluster) -> None:
     host = lab.add_host(site="home")
     wait_for_daemon(lab.socket(host), host, lambda: None)
     with only_encrypted(sites):
-        sites.fairway("join", lab.public_address(RENTED), "--token", token, "--label", "zone=home", host=host)
+        sites.fairway("join", lab.public_address(CLOUD), "--token", token, "--label", "zone=home", host=host)
         sites.wait(lambda: fetches(sites, host, *HOSTS) and fetches(sites, OFFICE, HOME, host), "all reach all")
         sites.fairway("leave", "--force", host=host)
     assert "198.19." not in lab.run_in(host, ["ip", "route"]).stdout
@@ -216,6 +216,10 @@ def test_a_path_that_silently_drops_large_packets_is_measured(sites: Cluster) ->
 
 
 def test_encryption_between_hosts_runs_inside_of_the_tunnel(sites: Cluster) -> None:
+    # Unlike real ones, the lab's public addresses lie in the range that encryption uses inside its devices.
+    script = "set -- $(ip route show default); for n in 1 2 3 4; do ip route add 198.18.$n.0/24 via $3 metric 9; done"
+    for host in HOSTS:
+        sites.lab.run_in(host, ["sh", "-c", script])
     with only_encrypted(sites):
         sites.fairway("net", "encryption", "set", "wireguard")
         sites.wait(lambda: sites.json("net", "encryption", "status")["settled"], "hosts encrypt")

@@ -47,6 +47,8 @@ class SimulatedSiteTunnel:
             self._set(None)
             raise NetworkError(problem)
         peers = {each.peer.inner: each.peer for each in desired.peers}
+        if not desired.complete and (device := self._host.kernel.site_device) is not None:
+            peers = device.peers | peers
         self._set(Device(public_key(desired.private_key), desired.address, peers))
 
     def remove(self) -> None:
