@@ -18,6 +18,7 @@ from proto import http_pb2 as _http_pb2
 from proto import key_sets_pb2 as _key_sets_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
+from proto import paths_pb2 as _paths_pb2
 from proto import policies_pb2 as _policies_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import storage_pb2 as _storage_pb2
@@ -133,6 +134,7 @@ class HostReport(_message.Message):
     FINDS_FIELD_NUMBER: _builtins.int
     DIGESTS_FIELD_NUMBER: _builtins.int
     HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    SITE_KEY_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
@@ -150,6 +152,8 @@ class HostReport(_message.Message):
     """in the first report, and when they changed"""
     heartbeat_ms: _builtins.int
     """the longer heartbeat that the host keeps to from now on; 0: the configured one"""
+    site_key: _builtins.bytes
+    """in the first report"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskReport]:
         """what changed since the report before; all in the first"""
@@ -226,11 +230,12 @@ class HostReport(_message.Message):
         finds: _abc.Iterable[_storage_pb2.VolumeFind] | None = ...,
         digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         heartbeat_ms: _builtins.int = ...,
+        site_key: _builtins.bytes = ...,
         symptoms: _alerts_pb2.Symptoms | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life", "symptoms", b"symptoms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -774,20 +779,24 @@ class FindLeaderReply(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     API_PORT_FIELD_NUMBER: _builtins.int
+    RELAY_NODE_ID_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """empty: not known"""
     address: _builtins.str
     api_port: _builtins.int
+    relay_node_id: _builtins.str
+    """of a stretched cluster"""
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         address: _builtins.str = ...,
         api_port: _builtins.int = ...,
+        relay_node_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "node_id", b"node_id", "relay_node_id", b"relay_node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1606,6 +1615,9 @@ class JoinRequest(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     JOIN_PORT_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
+    SITE_KEY_FIELD_NUMBER: _builtins.int
+    ROSTER_ONLY_FIELD_NUMBER: _builtins.int
     EXCHANGE_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
     token_secret: _builtins.bytes
@@ -1615,6 +1627,11 @@ class JoinRequest(_message.Message):
     api_port: _builtins.int
     raft_port: _builtins.int
     join_port: _builtins.int
+    public_address: _builtins.str
+    """ADDRESS[:PORT] or "auto"; empty: none, or the one that the node has"""
+    site_key: _builtins.bytes
+    roster_only: _builtins.bool
+    """without a token: a node asks for nothing but its roster"""
     @_builtins.property
     def description(self) -> _nodes_pb2.NodeDescription: ...
     @_builtins.property
@@ -1636,11 +1653,14 @@ class JoinRequest(_message.Message):
         description: _nodes_pb2.NodeDescription | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         join_port: _builtins.int = ...,
+        public_address: _builtins.str = ...,
+        site_key: _builtins.bytes = ...,
+        roster_only: _builtins.bool = ...,
         exchange: _accounts_api_pb2.ExchangeRequest | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "exchange", b"exchange"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "certificate_request_pem", b"certificate_request_pem", "description", b"description", "exchange", b"exchange", "join_port", b"join_port", "labels", b"labels", "name", b"name", "raft_port", b"raft_port", "token_id", b"token_id", "token_secret", b"token_secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "certificate_request_pem", b"certificate_request_pem", "description", b"description", "exchange", b"exchange", "join_port", b"join_port", "labels", b"labels", "name", b"name", "public_address", b"public_address", "raft_port", b"raft_port", "roster_only", b"roster_only", "site_key", b"site_key", "token_id", b"token_id", "token_secret", b"token_secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1658,6 +1678,7 @@ class JoinReply(_message.Message):
     VOTER_FIELD_NUMBER: _builtins.int
     CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
+    ROSTER_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     EXCHANGE_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
@@ -1678,6 +1699,8 @@ class JoinReply(_message.Message):
         """whom to talk to"""
 
     @_builtins.property
+    def roster(self) -> _paths_pb2.SiteRoster: ...
+    @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """what will not work as it did on the host, in words"""
 
@@ -1694,13 +1717,14 @@ class JoinReply(_message.Message):
         voter: _builtins.bool = ...,
         cluster_key: _builtins.bytes = ...,
         nodes: _abc.Iterable[_nodes_pb2.Node] | None = ...,
+        roster: _paths_pb2.SiteRoster | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         exchange: _accounts_api_pb2.ExchangeReply | None = ...,
         removed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["exchange", b"exchange"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["exchange", b"exchange", "roster", b"roster"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "exchange", b"exchange", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "exchange", b"exchange", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "roster", b"roster", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
