@@ -23,7 +23,7 @@ from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
+from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
@@ -332,14 +332,14 @@ class Cluster:
         """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
         removed. Failing that, any daemon: the call itself then says what is wrong."""
         target, reasons, refused_by_tls = self.target, {}, False
-        without_leader: list[str] = []
-        failing: list[str] = []
+        without_leader: list[tuple[str, str]] = []  # places, each with its address
+        failing: list[tuple[str, str]] = []
         self._has_alternatives = True
-        for place, error in race(places, _probe):
+        for place, address, error in race_records(places, _probe, records_of):
             if error is not None:
                 reasons[place] = why_unreachable(place, error)
                 continue
-            channel = _open(target, place)
+            channel = _open(target, address)
             try:
                 if place.startswith("/"):
                     return place, channel
@@ -351,7 +351,7 @@ class Cluster:
                     return self._open_best(asked, places, False)
                 if reply.has_leader:
                     return place, channel
-                without_leader.append(place)
+                without_leader.append((place, address))
             except grpc.RpcError as refusal:
                 if renews and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
                     channel.close()
@@ -363,15 +363,15 @@ class Cluster:
                 if by_tls or refusal_code(refusal) == CA_REPLACED:
                     reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
                 else:
-                    failing.insert(0 if refusal_code(refusal) else len(failing), place)
+                    failing.insert(0 if refusal_code(refusal) else len(failing), (place, address))
             channel.close()
         if refused_by_tls and renews and target.recover is not None:
             self.target = target.recover(target)
             if self.target.pem != target.pem:
                 return self._open_best(asked, places, False)
         self._has_alternatives = False
-        if place := next(iter(without_leader + failing), ""):
-            return place, _open(target, place)
+        for place, address in without_leader + failing:
+            return place, _open(target, address)
         message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
         raise CommandFailed(asked, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
+from daemon.hooks.running import run_hook
 from daemon.host.discovery import Discovery
 from daemon.host.system import System
 from daemon.identity.tls import NodeTls
@@ -87,6 +88,10 @@ class Machine:
 
     def programs(self) -> Programs:
         return Programs(self._config.host.state_folder, self._config.host.run_folder)
+
+    async def run_hook(self, hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
+        """Raises HookFailed."""
+        return await run_hook(hook, arguments, variables, seconds)
 
     def versions(self) -> Versions:
         return Versions()

@@ -22,6 +22,7 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import cluster_address_pb2 as proto_dot_cluster__address__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
@@ -93,65 +94,65 @@ from proto import packages_pb2 as proto_dot_packages__pb2
 from proto import webhooks_pb2 as proto_dot_webhooks__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/hands.proto\x12\nfairway.v1\x1a\x10proto/http.proto\x1a\x17proto/maintenance.proto\x1a\x13proto/objects.proto\x1a\x14proto/packages.proto\x1a\x14proto/webhooks.proto\"4\n\x0eRestartRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"j\n\x0cRestartReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x11\n\ttask_name\x18\x04 \x01(\t\"D\n\x0fStopTaskRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x10\n\x08grace_ms\x18\x02 \x01(\x03\x12\x0f\n\x07task_id\x18\x03 \x01(\t\"@\n\rStopTaskReply\x12\x1e\n\x04task\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Task\x12\x0f\n\x07message\x18\x02 \x01(\t\"E\n\x12SignalTasksRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0e\n\x06signal\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\"!\n\x10SignalTasksReply\x12\r\n\x05tasks\x18\x01 \x03(\t\",\n\x0eInspectRequest\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xc7\x05\n\x0cInspectReply\x12\x1d\n\x04\x61pps\x18\x01 \x03(\x0b\x32\x0f.fairway.v1.App\x12%\n\x08services\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Service\x12\x1f\n\x05tasks\x18\x03 \x03(\x0b\x32\x10.fairway.v1.Task\x12\x1f\n\x05nodes\x18\x04 \x03(\x0b\x32\x10.fairway.v1.Node\x12%\n\x08networks\x18\x05 \x03(\x0b\x32\x13.fairway.v1.Network\x12#\n\x07volumes\x18\x06 \x03(\x0b\x32\x12.fairway.v1.Volume\x12!\n\x06images\x18\x07 \x03(\x0b\x32\x11.fairway.v1.Image\x12#\n\x05\x66iles\x18\x08 \x03(\x0b\x32\x14.fairway.v1.TaskFile\x12$\n\x08policies\x18\t \x03(\x0b\x32\x12.fairway.v1.Policy\x12%\n\x08\x63lusters\x18\n \x03(\x0b\x32\x13.fairway.v1.Cluster\x12(\n\nregistries\x18\x0b \x03(\x0b\x32\x14.fairway.v1.Registry\x12%\n\x08webhooks\x18\x0c \x03(\x0b\x32\x13.fairway.v1.Webhook\x12-\n\x0cmaintenances\x18\r \x03(\x0b\x32\x17.fairway.v1.Maintenance\x12\x32\n\tschedules\x18\x0e \x03(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\x12#\n\x07signers\x18\x0f \x03(\x0b\x32\x12.fairway.v1.Signer\x12#\n\x07issuers\x18\x10 \x03(\x0b\x32\x12.fairway.v1.Issuer\x12-\n\x0c\x63\x65rtificates\x18\x11 \x03(\x0b\x32\x17.fairway.v1.Certificate\x12!\n\x06\x66\x61ults\x18\x12 \x03(\x0b\x32\x11.fairway.v1.Fault\"?\n\x13\x43reateObjectRequest\x12(\n\x06object\x18\x01 \x01(\x0b\x32\x18.fairway.v1.InspectReply\"=\n\x11\x43reateObjectReply\x12(\n\x06object\x18\x01 \x01(\x0b\x32\x18.fairway.v1.InspectReply\"1\n\x13RemoveObjectRequest\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\x13\n\x11RemoveObjectReply\"5\n\x10ReadUsageRequest\x12\x0f\n\x07targets\x18\x01 \x03(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\"F\n\x0eReadUsageReply\x12$\n\x05tasks\x18\x01 \x03(\x0b\x32\x15.fairway.v1.TaskUsage\x12\x0e\n\x06silent\x18\x02 \x03(\t\"\xf8\x01\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x12\n\nsampled_ns\x18\x04 \x01(\x04\x12\x0e\n\x06\x63pu_ns\x18\x05 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x07 \x01(\x04\x12\x11\n\tprocesses\x18\x08 \x01(\r\x12\x16\n\x0ereceived_bytes\x18\t \x01(\x04\x12\x12\n\nsent_bytes\x18\n \x01(\x04\x12\x12\n\nread_bytes\x18\x0b \x01(\x04\x12\x15\n\rwritten_bytes\x18\x0c \x01(\x04\"7\n\x14ListProcessesRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\"\\\n\x12ListProcessesReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12*\n\tprocesses\x18\x02 \x03(\x0b\x32\x17.fairway.v1.TaskProcess\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\xa2\x01\n\x0bTaskProcess\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06parent\x18\x02 \x01(\r\x12\x0f\n\x07host_id\x18\x03 \x01(\r\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\r\n\x05state\x18\x05 \x01(\t\x12\x12\n\ncpu_millis\x18\x06 \x01(\r\x12\x14\n\x0cmemory_bytes\x18\x07 \x01(\x04\x12\x0e\n\x06\x61ge_ms\x18\x08 \x01(\x03\x12\x0f\n\x07\x63ommand\x18\t \x01(\t\"U\n\x0f\x43opyFromRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x13\n\x0b\x66ollow_link\x18\x03 \x01(\x08\x12\x0f\n\x07task_id\x18\x04 \x01(\t\"Q\n\rCopyFromReply\x12(\n\x06source\x18\x01 \x01(\x0b\x32\x16.fairway.v1.CopySourceH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x42\x06\n\x04part\"*\n\nCopySource\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x66older\x18\x02 \x01(\x08\"_\n\rCopyToRequest\x12\'\n\x05start\x18\x01 \x01(\x0b\x32\x16.fairway.v1.CopyTargetH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"\x89\x01\n\nCopyTarget\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12&\n\x06source\x18\x03 \x01(\x0b\x32\x16.fairway.v1.CopySource\x12\x10\n\x08\x63ontents\x18\x04 \x01(\x08\x12\x12\n\nkeep_owner\x18\x05 \x01(\x08\x12\x0f\n\x07task_id\x18\x06 \x01(\t\"<\n\x0b\x43opyToReply\x12\r\n\x05\x66iles\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12\x0f\n\x07skipped\x18\x03 \x03(\t\"`\n\x0c\x46orwardInput\x12)\n\x05start\x18\x01 \x01(\x0b\x32\x18.fairway.v1.ForwardStartH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"N\n\x0c\x46orwardStart\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\"K\n\rForwardOutput\x12\x13\n\tconnected\x18\x01 \x01(\tH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04partb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/hands.proto\x12\nfairway.v1\x1a\x1bproto/cluster_address.proto\x1a\x10proto/http.proto\x1a\x17proto/maintenance.proto\x1a\x13proto/objects.proto\x1a\x14proto/packages.proto\x1a\x14proto/webhooks.proto\"4\n\x0eRestartRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"j\n\x0cRestartReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x11\n\ttask_name\x18\x04 \x01(\t\"D\n\x0fStopTaskRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x10\n\x08grace_ms\x18\x02 \x01(\x03\x12\x0f\n\x07task_id\x18\x03 \x01(\t\"@\n\rStopTaskReply\x12\x1e\n\x04task\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Task\x12\x0f\n\x07message\x18\x02 \x01(\t\"E\n\x12SignalTasksRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0e\n\x06signal\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\"!\n\x10SignalTasksReply\x12\r\n\x05tasks\x18\x01 \x03(\t\",\n\x0eInspectRequest\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xf7\x05\n\x0cInspectReply\x12\x1d\n\x04\x61pps\x18\x01 \x03(\x0b\x32\x0f.fairway.v1.App\x12%\n\x08services\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Service\x12\x1f\n\x05tasks\x18\x03 \x03(\x0b\x32\x10.fairway.v1.Task\x12\x1f\n\x05nodes\x18\x04 \x03(\x0b\x32\x10.fairway.v1.Node\x12%\n\x08networks\x18\x05 \x03(\x0b\x32\x13.fairway.v1.Network\x12#\n\x07volumes\x18\x06 \x03(\x0b\x32\x12.fairway.v1.Volume\x12!\n\x06images\x18\x07 \x03(\x0b\x32\x11.fairway.v1.Image\x12#\n\x05\x66iles\x18\x08 \x03(\x0b\x32\x14.fairway.v1.TaskFile\x12$\n\x08policies\x18\t \x03(\x0b\x32\x12.fairway.v1.Policy\x12%\n\x08\x63lusters\x18\n \x03(\x0b\x32\x13.fairway.v1.Cluster\x12(\n\nregistries\x18\x0b \x03(\x0b\x32\x14.fairway.v1.Registry\x12%\n\x08webhooks\x18\x0c \x03(\x0b\x32\x13.fairway.v1.Webhook\x12-\n\x0cmaintenances\x18\r \x03(\x0b\x32\x17.fairway.v1.Maintenance\x12\x32\n\tschedules\x18\x0e \x03(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\x12#\n\x07signers\x18\x0f \x03(\x0b\x32\x12.fairway.v1.Signer\x12#\n\x07issuers\x18\x10 \x03(\x0b\x32\x12.fairway.v1.Issuer\x12-\n\x0c\x63\x65rtificates\x18\x11 \x03(\x0b\x32\x17.fairway.v1.Certificate\x12!\n\x06\x66\x61ults\x18\x12 \x03(\x0b\x32\x11.fairway.v1.Fault\x12.\n\taddresses\x18\xb4\x01 \x03(\x0b\x32\x1a.fairway.v1.ClusterAddress\"?\n\x13\x43reateObjectRequest\x12(\n\x06object\x18\x01 \x01(\x0b\x32\x18.fairway.v1.InspectReply\"=\n\x11\x43reateObjectReply\x12(\n\x06object\x18\x01 \x01(\x0b\x32\x18.fairway.v1.InspectReply\"1\n\x13RemoveObjectRequest\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\x13\n\x11RemoveObjectReply\"5\n\x10ReadUsageRequest\x12\x0f\n\x07targets\x18\x01 \x03(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\"F\n\x0eReadUsageReply\x12$\n\x05tasks\x18\x01 \x03(\x0b\x32\x15.fairway.v1.TaskUsage\x12\x0e\n\x06silent\x18\x02 \x03(\t\"\xf8\x01\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x12\n\nsampled_ns\x18\x04 \x01(\x04\x12\x0e\n\x06\x63pu_ns\x18\x05 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x07 \x01(\x04\x12\x11\n\tprocesses\x18\x08 \x01(\r\x12\x16\n\x0ereceived_bytes\x18\t \x01(\x04\x12\x12\n\nsent_bytes\x18\n \x01(\x04\x12\x12\n\nread_bytes\x18\x0b \x01(\x04\x12\x15\n\rwritten_bytes\x18\x0c \x01(\x04\"7\n\x14ListProcessesRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\"\\\n\x12ListProcessesReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12*\n\tprocesses\x18\x02 \x03(\x0b\x32\x17.fairway.v1.TaskProcess\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\xa2\x01\n\x0bTaskProcess\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06parent\x18\x02 \x01(\r\x12\x0f\n\x07host_id\x18\x03 \x01(\r\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\r\n\x05state\x18\x05 \x01(\t\x12\x12\n\ncpu_millis\x18\x06 \x01(\r\x12\x14\n\x0cmemory_bytes\x18\x07 \x01(\x04\x12\x0e\n\x06\x61ge_ms\x18\x08 \x01(\x03\x12\x0f\n\x07\x63ommand\x18\t \x01(\t\"U\n\x0f\x43opyFromRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x13\n\x0b\x66ollow_link\x18\x03 \x01(\x08\x12\x0f\n\x07task_id\x18\x04 \x01(\t\"Q\n\rCopyFromReply\x12(\n\x06source\x18\x01 \x01(\x0b\x32\x16.fairway.v1.CopySourceH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x42\x06\n\x04part\"*\n\nCopySource\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x66older\x18\x02 \x01(\x08\"_\n\rCopyToRequest\x12\'\n\x05start\x18\x01 \x01(\x0b\x32\x16.fairway.v1.CopyTargetH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"\x89\x01\n\nCopyTarget\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12&\n\x06source\x18\x03 \x01(\x0b\x32\x16.fairway.v1.CopySource\x12\x10\n\x08\x63ontents\x18\x04 \x01(\x08\x12\x12\n\nkeep_owner\x18\x05 \x01(\x08\x12\x0f\n\x07task_id\x18\x06 \x01(\t\"<\n\x0b\x43opyToReply\x12\r\n\x05\x66iles\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12\x0f\n\x07skipped\x18\x03 \x03(\t\"`\n\x0c\x46orwardInput\x12)\n\x05start\x18\x01 \x01(\x0b\x32\x18.fairway.v1.ForwardStartH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"N\n\x0c\x46orwardStart\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\"K\n\rForwardOutput\x12\x13\n\tconnected\x18\x01 \x01(\tH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04partb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.hands_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RESTARTREQUEST']._serialized_start=141
-  _globals['_RESTARTREQUEST']._serialized_end=193
-  _globals['_RESTARTREPLY']._serialized_start=195
-  _globals['_RESTARTREPLY']._serialized_end=301
-  _globals['_STOPTASKREQUEST']._serialized_start=303
-  _globals['_STOPTASKREQUEST']._serialized_end=371
-  _globals['_STOPTASKREPLY']._serialized_start=373
-  _globals['_STOPTASKREPLY']._serialized_end=437
-  _globals['_SIGNALTASKSREQUEST']._serialized_start=439
-  _globals['_SIGNALTASKSREQUEST']._serialized_end=508
-  _globals['_SIGNALTASKSREPLY']._serialized_start=510
-  _globals['_SIGNALTASKSREPLY']._serialized_end=543
-  _globals['_INSPECTREQUEST']._serialized_start=545
-  _globals['_INSPECTREQUEST']._serialized_end=589
-  _globals['_INSPECTREPLY']._serialized_start=592
-  _globals['_INSPECTREPLY']._serialized_end=1303
-  _globals['_CREATEOBJECTREQUEST']._serialized_start=1305
-  _globals['_CREATEOBJECTREQUEST']._serialized_end=1368
-  _globals['_CREATEOBJECTREPLY']._serialized_start=1370
-  _globals['_CREATEOBJECTREPLY']._serialized_end=1431
-  _globals['_REMOVEOBJECTREQUEST']._serialized_start=1433
-  _globals['_REMOVEOBJECTREQUEST']._serialized_end=1482
-  _globals['_REMOVEOBJECTREPLY']._serialized_start=1484
-  _globals['_REMOVEOBJECTREPLY']._serialized_end=1503
-  _globals['_READUSAGEREQUEST']._serialized_start=1505
-  _globals['_READUSAGEREQUEST']._serialized_end=1558
-  _globals['_READUSAGEREPLY']._serialized_start=1560
-  _globals['_READUSAGEREPLY']._serialized_end=1630
-  _globals['_TASKUSAGE']._serialized_start=1633
-  _globals['_TASKUSAGE']._serialized_end=1881
-  _globals['_LISTPROCESSESREQUEST']._serialized_start=1883
-  _globals['_LISTPROCESSESREQUEST']._serialized_end=1938
-  _globals['_LISTPROCESSESREPLY']._serialized_start=1940
-  _globals['_LISTPROCESSESREPLY']._serialized_end=2032
-  _globals['_TASKPROCESS']._serialized_start=2035
-  _globals['_TASKPROCESS']._serialized_end=2197
-  _globals['_COPYFROMREQUEST']._serialized_start=2199
-  _globals['_COPYFROMREQUEST']._serialized_end=2284
-  _globals['_COPYFROMREPLY']._serialized_start=2286
-  _globals['_COPYFROMREPLY']._serialized_end=2367
-  _globals['_COPYSOURCE']._serialized_start=2369
-  _globals['_COPYSOURCE']._serialized_end=2411
-  _globals['_COPYTOREQUEST']._serialized_start=2413
-  _globals['_COPYTOREQUEST']._serialized_end=2508
-  _globals['_COPYTARGET']._serialized_start=2511
-  _globals['_COPYTARGET']._serialized_end=2648
-  _globals['_COPYTOREPLY']._serialized_start=2650
-  _globals['_COPYTOREPLY']._serialized_end=2710
-  _globals['_FORWARDINPUT']._serialized_start=2712
-  _globals['_FORWARDINPUT']._serialized_end=2808
-  _globals['_FORWARDSTART']._serialized_start=2810
-  _globals['_FORWARDSTART']._serialized_end=2888
-  _globals['_FORWARDOUTPUT']._serialized_start=2890
-  _globals['_FORWARDOUTPUT']._serialized_end=2965
+  _globals['_RESTARTREQUEST']._serialized_start=170
+  _globals['_RESTARTREQUEST']._serialized_end=222
+  _globals['_RESTARTREPLY']._serialized_start=224
+  _globals['_RESTARTREPLY']._serialized_end=330
+  _globals['_STOPTASKREQUEST']._serialized_start=332
+  _globals['_STOPTASKREQUEST']._serialized_end=400
+  _globals['_STOPTASKREPLY']._serialized_start=402
+  _globals['_STOPTASKREPLY']._serialized_end=466
+  _globals['_SIGNALTASKSREQUEST']._serialized_start=468
+  _globals['_SIGNALTASKSREQUEST']._serialized_end=537
+  _globals['_SIGNALTASKSREPLY']._serialized_start=539
+  _globals['_SIGNALTASKSREPLY']._serialized_end=572
+  _globals['_INSPECTREQUEST']._serialized_start=574
+  _globals['_INSPECTREQUEST']._serialized_end=618
+  _globals['_INSPECTREPLY']._serialized_start=621
+  _globals['_INSPECTREPLY']._serialized_end=1380
+  _globals['_CREATEOBJECTREQUEST']._serialized_start=1382
+  _globals['_CREATEOBJECTREQUEST']._serialized_end=1445
+  _globals['_CREATEOBJECTREPLY']._serialized_start=1447
+  _globals['_CREATEOBJECTREPLY']._serialized_end=1508
+  _globals['_REMOVEOBJECTREQUEST']._serialized_start=1510
+  _globals['_REMOVEOBJECTREQUEST']._serialized_end=1559
+  _globals['_REMOVEOBJECTREPLY']._serialized_start=1561
+  _globals['_REMOVEOBJECTREPLY']._serialized_end=1580
+  _globals['_READUSAGEREQUEST']._serialized_start=1582
+  _globals['_READUSAGEREQUEST']._serialized_end=1635
+  _globals['_READUSAGEREPLY']._serialized_start=1637
+  _globals['_READUSAGEREPLY']._serialized_end=1707
+  _globals['_TASKUSAGE']._serialized_start=1710
+  _globals['_TASKUSAGE']._serialized_end=1958
+  _globals['_LISTPROCESSESREQUEST']._serialized_start=1960
+  _globals['_LISTPROCESSESREQUEST']._serialized_end=2015
+  _globals['_LISTPROCESSESREPLY']._serialized_start=2017
+  _globals['_LISTPROCESSESREPLY']._serialized_end=2109
+  _globals['_TASKPROCESS']._serialized_start=2112
+  _globals['_TASKPROCESS']._serialized_end=2274
+  _globals['_COPYFROMREQUEST']._serialized_start=2276
+  _globals['_COPYFROMREQUEST']._serialized_end=2361
+  _globals['_COPYFROMREPLY']._serialized_start=2363
+  _globals['_COPYFROMREPLY']._serialized_end=2444
+  _globals['_COPYSOURCE']._serialized_start=2446
+  _globals['_COPYSOURCE']._serialized_end=2488
+  _globals['_COPYTOREQUEST']._serialized_start=2490
+  _globals['_COPYTOREQUEST']._serialized_end=2585
+  _globals['_COPYTARGET']._serialized_start=2588
+  _globals['_COPYTARGET']._serialized_end=2725
+  _globals['_COPYTOREPLY']._serialized_start=2727
+  _globals['_COPYTOREPLY']._serialized_end=2787
+  _globals['_FORWARDINPUT']._serialized_start=2789
+  _globals['_FORWARDINPUT']._serialized_end=2885
+  _globals['_FORWARDSTART']._serialized_start=2887
+  _globals['_FORWARDSTART']._serialized_end=2965
+  _globals['_FORWARDOUTPUT']._serialized_start=2967
+  _globals['_FORWARDOUTPUT']._serialized_end=3042
 # @@protoc_insertion_point(module_scope)

@@ -9,6 +9,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import cluster_address_pb2 as _cluster_address_pb2
 from proto import files_pb2 as _files_pb2
 from proto import http_pb2 as _http_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
@@ -228,6 +229,7 @@ class InspectReply(_message.Message):
     ISSUERS_FIELD_NUMBER: _builtins.int
     CERTIFICATES_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def apps(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.App]: ...
     @_builtins.property
@@ -264,6 +266,8 @@ class InspectReply(_message.Message):
     def certificates(self) -> _containers.RepeatedCompositeFieldContainer[_http_pb2.Certificate]: ...
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_http_pb2.Fault]: ...
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_address_pb2.ClusterAddress]: ...
     def __init__(
         self,
         *,
@@ -285,10 +289,11 @@ class InspectReply(_message.Message):
         issuers: _abc.Iterable[_http_pb2.Issuer] | None = ...,
         certificates: _abc.Iterable[_http_pb2.Certificate] | None = ...,
         faults: _abc.Iterable[_http_pb2.Fault] | None = ...,
+        addresses: _abc.Iterable[_cluster_address_pb2.ClusterAddress] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "certificates", b"certificates", "clusters", b"clusters", "faults", b"faults", "files", b"files", "images", b"images", "issuers", b"issuers", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "signers", b"signers", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "apps", b"apps", "certificates", b"certificates", "clusters", b"clusters", "faults", b"faults", "files", b"files", "images", b"images", "issuers", b"issuers", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "signers", b"signers", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

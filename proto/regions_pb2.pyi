@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import cluster_address_pb2 as _cluster_address_pb2
 from proto import exports_pb2 as _exports_pb2
 from proto import nodes_pb2 as _nodes_pb2
 import builtins as _builtins
@@ -127,10 +128,14 @@ class RegionReport(_message.Message):
     GATEWAY_ADDRESSES_FIELD_NUMBER: _builtins.int
     INGRESS_ADDRESSES_FIELD_NUMBER: _builtins.int
     EXPORTS_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    UNHEARD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     cluster_id: _builtins.str
     ca_pem: _builtins.bytes
     """the CAs that it trusts now: two during a rotation, else one"""
+    unheard: _builtins.bool
+    """it takes the region that it tells this for silent"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedCompositeFieldContainer[_accounts_api_pb2.VoterAddress]: ...
     @_builtins.property
@@ -145,6 +150,8 @@ class RegionReport(_message.Message):
     def exports(self) -> _containers.RepeatedCompositeFieldContainer[_exports_pb2.RegionExport]:
         """what the peer that it is sent to may call"""
 
+    @_builtins.property
+    def names(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_address_pb2.SharedName]: ...
     def __init__(
         self,
         *,
@@ -155,10 +162,12 @@ class RegionReport(_message.Message):
         gateway_addresses: _abc.Iterable[_builtins.str] | None = ...,
         ingress_addresses: _abc.Iterable[_builtins.str] | None = ...,
         exports: _abc.Iterable[_exports_pb2.RegionExport] | None = ...,
+        names: _abc.Iterable[_cluster_address_pb2.SharedName] | None = ...,
+        unheard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "exports", b"exports", "gateway_addresses", b"gateway_addresses", "ingress_addresses", b"ingress_addresses", "name", b"name", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "exports", b"exports", "gateway_addresses", b"gateway_addresses", "ingress_addresses", b"ingress_addresses", "name", b"name", "names", b"names", "unheard", b"unheard", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

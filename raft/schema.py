@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
 from proto.alerts_pb2 import Alert, Silence
 from proto.audit_pb2 import AuditRecord
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.key_sets_pb2 import KeySet
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
@@ -250,6 +251,15 @@ KINDS: tuple[Kind, ...] = (
     ),
     Kind(
         KeySet, "key_sets", Owner.TENANT, unique={"name": _name_in_tenant}, level=MONITORING_LEVEL, for_hosts="key_set"
+    ),
+    Kind(
+        ClusterAddress,
+        "addresses",
+        Owner.CLUSTER,
+        unique={"name": _name},
+        level=SITES_LEVEL,
+        secret=("sealed_env",),
+        told=(CREATED, REMOVED),
     ),
     Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(

@@ -28,6 +28,7 @@ DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling",
 COPY_LAGGING, BACKUP_OVERDUE = "copy-lagging", "backup-overdue"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
 REGION_SILENT = "region-silent"
+ADDRESS_FAILING = "address-failing"
 
 OF_SERVICES = {
     BELOW_REPLICAS: Timing(120, 30),
@@ -46,6 +47,7 @@ DEFAULT_ALERTS = {
     CERTIFICATE_EXPIRING: Timing(600, 120),
     MAINTENANCE_STUCK: Timing(60, 30),
     REGION_SILENT: Timing(30, 15),
+    ADDRESS_FAILING: Timing(60, 30),
     VOLUME_FILLING: Timing(120),
     VOLUME_FAILING: Timing(120),
     COPY_LAGGING: Timing(300),

@@ -314,6 +314,9 @@ class _Address(Text):
         return str(address) if address else text
 
 
+FLOATING_ADDRESS = _Address(rule=_floating_problem)
+
+
 _PORT: Schema = {
     "type": "object",
     "properties": {
@@ -419,7 +422,7 @@ NETWORK = (
     Field(
         "x-fairway.floating_addresses",
         "floating_addresses",
-        Texts(_Address(rule=_floating_problem), count_max=FLOATING_MAX, what="addresses"),
+        Texts(FLOATING_ADDRESS, count_max=FLOATING_MAX, what="addresses"),
         "[External addresses](publishing.md#floating-addresses) that move to a healthy host",
         label="floating address",
         restarts=False,

@@ -13,7 +13,8 @@ class Stored:
     """`word`: what people call one of them. `plural`: its table in the store, and its field in InspectReply.
 
     `listed_by`: the command that lists them; `WORD ls` where empty. `form`: "module:FORM" with the fields of a kind
-    that is nothing but these. `create`, `ls`, `inspect` and `rm` follow from it, with `about` and an `example`."""
+    that is nothing but these. `create`, `ls`, `inspect` and `rm` follow from it, with `about` and an `example`.
+    `lister`: "module:FUNCTION" of an `ls` that shows more than the fields."""
 
     word: str
     plural: str
@@ -21,10 +22,20 @@ class Stored:
     form: str = ""
     about: str = ""
     example: str = ""
+    lister: str = ""
+
+    @property
+    def family(self) -> str:
+        """The words before `ls`, of a kind with a form."""
+        return self.listed_by.removesuffix(" ls") or self.word
 
     @property
     def ls(self) -> str:
         return f"fairway {self.listed_by or f'{self.word} ls'}"
+
+
+def with_article(word: str) -> str:
+    return f"{'an' if word[0] in 'aeio' else 'a'} {word}"
 
 
 # In the order in which `inspect NAME` looks for a name.
@@ -70,6 +81,15 @@ STORED = (
         form="spec.http.faults:FAULT",
         about="delay, fail or slow down HTTP requests for a while",
         example="slow --service shop/api --delay 2s --for 5m",
+    ),
+    Stored(
+        "address",
+        "addresses",
+        "net address ls",
+        form="spec.cluster_address:ADDRESS",
+        about="manage the floating addresses and DNS names that lead to the cluster",
+        example="front --ip 192.0.2.10",
+        lister="cli.commands.addresses:ls",
     ),
     Stored("cluster", "clusters", "status"),
 )

@@ -50,7 +50,7 @@ FAMILIES = {
     "service": "manage services and their rollouts",
     "volume": "manage volumes",
     "network": "manage networks",
-    "net": "manage network policies, encryption and address pools, and trace connections",
+    "net": "manage network policies, encryption, addresses and address pools, and trace connections",
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
     "route": "inspect HTTP routes",

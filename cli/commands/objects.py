@@ -25,7 +25,7 @@ _ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "
 
 
 def create(options: argparse.Namespace) -> int:
-    row = WORDS[options.command_words[0]]
+    row = WORDS[options.command_words[-2]]
     asked, form = f"create {row.word} {options.name}", form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
     piped = [each.key for each in form.fields if isinstance(each.kind, Sealed) and given[each.key] in ("-", ["-"])]
@@ -48,7 +48,7 @@ def create(options: argparse.Namespace) -> int:
 
 
 def ls(options: argparse.Namespace) -> int:
-    row = WORDS[options.command_words[0]]
+    row = WORDS[options.command_words[-2]]
     found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda each: str(each.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
     shown = [each.name for each in kind.fields if each.name != "meta" and each.type != FieldDescriptor.TYPE_BYTES]
@@ -77,12 +77,12 @@ def _cell(stored: Any, name: str, field: Field | None) -> str:
 
 
 def inspect(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), WORDS[options.command_words[0]]
+    cluster, row = connect(options), WORDS[options.command_words[-2]]
     return print_found([fetch(cluster, row.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), WORDS[options.command_words[0]]
+    cluster, row = connect(options), WORDS[options.command_words[-2]]
     for name in options.names:
         request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
         cluster.ask(f"remove {row.word} {name}").RemoveObject(request)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import os
 import queue
+import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 
 from cli.failure import CommandFailed
+from proto.rules.addresses import address_in, place_text
 
 API_PORT_DEFAULT = 7443
 SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
 HEAD_START_S = 0.25  # of each address before the next one is tried too, as in RFC 8305
+RECORDS_MAX = 64  # of one name
 
 Probed = tuple[str, OSError | None]
 
@@ -59,6 +63,38 @@ def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed
             raise result
         left -= 1
         yield result
+
+
+def race_records(
+    places: Sequence[str], probe: Callable[[str], None], resolve: Callable[[str], Sequence[str]]
+) -> Iterator[tuple[str, str, OSError | None]]:
+    """As `race`, with the address to connect to. A name comes once for each of its records that answers: some may be
+    of hosts that are down, or that are no voters."""
+    answering: dict[str, Iterator[str]] = {}
+
+    def probe_records(place: str) -> None:
+        results, failure = race(resolve(place), probe), OSError("it has no address")
+        for address, error in results:
+            if error is None:
+                answering[place] = chain([address], (each for each, failed in results if failed is None))
+                return
+            failure = error
+        raise failure
+
+    for place, error in race(places, probe_records):
+        for address in answering[place] if error is None else [place]:
+            yield place, address, error
+
+
+def records_of(place: str) -> list[str]:
+    """Blocking. Raises OSError."""
+    if place.startswith("/"):
+        return [place]
+    host, port = host_port(place)
+    if address_in(host) is not None:
+        return [place]
+    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(place_text(str(each[4][0]), port) for each in found))[:RECORDS_MAX]
 
 
 def why_unreachable(place: str, error: OSError) -> str:

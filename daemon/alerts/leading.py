@@ -28,6 +28,7 @@ from daemon.observe.metrics import Family, Owner, Sample
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence, Symptom
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.host_pb2 import LogChunk, ReadLogRequest
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
@@ -54,6 +55,7 @@ _SUBJECTS: Mapping[str, Any] = {
     "volumes": objects.Volume,
     "clusters": objects.Cluster,
     "certificates": Certificate,
+    "addresses": ClusterAddress,
     "maintenances": Maintenance,
     "regions": Region,
 }

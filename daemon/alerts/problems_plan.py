@@ -12,6 +12,7 @@ from typing import Any
 
 from daemon.alerts.problems import Key, Problem
 from daemon.doctor import cluster_findings_plan as doctor
+from daemon.doctor.address_findings_plan import address_failures
 from daemon.doctor.certificate_findings_plan import certificate_expiry
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.region_findings_plan import region_finding
@@ -23,6 +24,7 @@ from daemon.state.services import volume_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
@@ -109,6 +111,8 @@ def problems_of(subject: Any, around: Surroundings) -> list[Problem]:
             found = _of_cluster(subject, around)
         case Certificate() if subject.issuer or subject.own.problem:
             found = _found(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms))
+        case ClusterAddress():
+            found = _found(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
         case Maintenance():
             found = _of_maintenance(subject, around)
         case Region():

@@ -11,6 +11,7 @@ from daemon.access.accounts import plan_prune
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
 from daemon.address_change import follow_own_address, tell_hosts
+from daemon.addresses.leading import AddressKeeper
 from daemon.agent import project_file_access
 from daemon.agent.condition_agent import ConditionAgent
 from daemon.agent.debug_containers import DebugContainers
@@ -305,6 +306,11 @@ def networks(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)])
 
 
+def addresses(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None and parts.regions is not None:
+        yield Feature(leader_loops=[AddressKeeper(voter, parts.machine.run_hook, parts.regions.heard_s).loop()])
+
+
 def secrets(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[SecretsApi(parts.voter)])
     if parts.voter is not None:
@@ -448,6 +454,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     tasks,
     apps,
     networks,
+    addresses,
     secrets,
     images,
     volumes,

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterator
 from dataclasses import replace
 
 from daemon.errors import Kind, Refused
+from daemon.state.cluster_addresses import floating_refusal
 from daemon.state.network_grants import check_address_grants
 from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
 from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.addresses import is_in, pools_of
 from raft.store import Store
+from raft.view import whole
 from spec.app import DEFAULT_TENANT
 
 
@@ -22,17 +24,13 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
-    pools = [
-        ipaddress.ip_network(pool) for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)
-    ]
-    hosts = {node.address: node.meta.name for node in store.table(objects.Node)}
+    of_cluster = {each.ip for each in whole(store).table(ClusterAddress)}
     for text, name in wanted.items():
-        address = ipaddress.ip_address(text)
-        for pool in pools:
-            if address.version == pool.version and address in pool:
-                raise Refused(f"service {name}: the floating address {text} is in {pool}, the cluster's own")
-        if text in hosts:
-            raise Refused(f"service {name}: {text} is the address of host {hosts[text]} and cannot float")
+        if refusal := floating_refusal(store, text):
+            raise Refused(f"service {name}: {refusal}")
+        if text in of_cluster:
+            problem = "is an address of the cluster; routes and published ports answer there without this key"
+            raise Refused(f"service {name}: {text} {problem}", Kind.CONFLICT)
     check_address_grants(store, tenant, app.services)
     _check_allowed(store, app, tenant)
 

@@ -46,6 +46,7 @@ CHECKS = (
     "certificate authority",
     "services",
     "published ports",
+    "cluster addresses",
     "encryption",
     "conditions",
     "webhooks",

@@ -10,6 +10,7 @@ import grpc
 import trio
 
 from daemon.context import VoterContext
+from daemon.doctor.address_findings_plan import address_findings
 from daemon.doctor.cluster_findings_plan import CHECKS, Answer, ClusterFacts, cluster_findings, in_order
 from daemon.doctor.finding_words import note
 from daemon.doctor.host_doctor import HostDoctor
@@ -88,6 +89,7 @@ class Consultation:
         )
         found = [*cluster_findings(facts), *region_findings(store.table(Region))]
         found += relay_findings(nodes) if is_any_stretched(store) else ()
+        found += address_findings(store)
         if store.table(objects.Cluster):
             found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(

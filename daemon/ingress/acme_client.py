@@ -10,7 +10,6 @@ import datetime
 import email.utils
 import hashlib
 import logging
-import subprocess
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
@@ -18,10 +17,12 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 import josepy
+import trio
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
 
 from daemon.errors import Kind, Refused
+from daemon.hooks.running import HookFailed, run_program
 from daemon.identity.keys import load_private_key, new_private_key, private_key_pem
 from daemon.ingress.order_shares import Limited
 from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
@@ -220,14 +221,9 @@ def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
 
 
 def _run_hook(command: list[str]) -> str:
-    """Its output is dropped: it may show credentials. Tenants read the problem, so that does not name the program."""
-    nothing = subprocess.DEVNULL
+    """Tenants read the problem, so that does not name the program."""
     try:
-        subprocess.run(command, stdin=nothing, stdout=nothing, stderr=nothing, timeout=HOOK_S_MAX, check=True)
-    except subprocess.CalledProcessError as error:
-        return f"the DNS hook failed: `{command[1]}` returned exit status {error.returncode}"
-    except subprocess.TimeoutExpired:
-        return f"the DNS hook failed: `{command[1]}` took more than {HOOK_S_MAX} s"
-    except OSError as error:
-        return f"the DNS hook failed: {error.strerror}"
+        trio.run(run_program, command[:1], command[1:], None, HOOK_S_MAX)
+    except HookFailed as failure:
+        return f"the DNS hook failed: {failure}"
     return ""

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-RELEVANT_TABLES = frozenset({"apps", "clusters", "images", "nodes", "services", "tasks", "tenants", "volumes"})
+RELEVANT_TABLES = frozenset(
+    {"addresses", "apps", "clusters", "images", "nodes", "services", "tasks", "tenants", "volumes"}
+)
 SHARE_MAX = 0.1  # of the time, while much changes
 LOOK_AGAIN_S_MAX = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
 ROUND_S_MAX = 1.0  # of passes without a pause

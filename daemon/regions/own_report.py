@@ -8,9 +8,10 @@ from daemon.state.exports import catalogue_for
 from daemon.state.routes import serves_ingress
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import VoterAddress
+from proto.cluster_address_pb2 import ClusterAddress, SharedName
 from proto.formats import tickets
 from proto.formats.authorities import bundle_of
-from proto.regions_pb2 import RegionReport
+from proto.regions_pb2 import Region, RegionReport
 from proto.rules.paths import address_from, is_stretched
 from proto.rules.regions import GATEWAYS_MAX, INGRESS_ADDRESSES_MAX
 from raft.store import Store
@@ -19,6 +20,7 @@ from raft.store import Store
 def own_report(store: Store, peer_name: str) -> RegionReport:
     """Each change of it is a write in that peer."""
     cluster, ingress = cluster_of(store), _ingress_addresses(store)
+    peer = store.table(Region).unique("name", peer_name)
     return RegionReport(
         name=cluster.region,
         cluster_id=cluster.meta.id,
@@ -27,6 +29,8 @@ def own_report(store: Store, peer_name: str) -> RegionReport:
         gateway_addresses=ingress[:GATEWAYS_MAX],
         ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
         exports=catalogue_for(store, peer_name),
+        names=_shared_names(store),
+        unheard=peer is not None and peer.state == Region.STATE_SILENT,
     )
 
 
@@ -40,6 +44,12 @@ def public_voters(store: Store) -> list[VoterAddress]:
         if node.join_port and (address := address_from(None, node, stretched))
     ]
     return found[: tickets.ADDRESSES_MAX]
+
+
+def _shared_names(store: Store) -> list[SharedName]:
+    kept = (each for each in store.table(ClusterAddress) if each.all_regions and each.HasField("status"))
+    found = (SharedName(dns_name=each.dns_name, addresses=each.status.addresses) for each in kept)
+    return sorted(found, key=lambda each: each.dns_name)
 
 
 def _ingress_addresses(store: Store) -> list[str]:

@@ -41,6 +41,8 @@ def accepted(region: Region, report: RegionReport) -> RegionReport:
     kept.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
     del kept.exports[:]
     kept.exports.extend(usable_exports(report.exports))
+    for shared in kept.names:
+        shared.addresses[:] = list(filter(_is_remote, shared.addresses[:INGRESS_ADDRESSES_MAX]))
     return kept
 
 

@@ -29,6 +29,10 @@ SEALED = {
         "ACME account keys and EAB keys",
         "deactivate the account at its server, then remove the issuer and create it again",
     ),
+    "addresses": (
+        "credentials of address hooks",
+        "get a new key or token from the provider, then remove the address and create it again",
+    ),
     "certificates": (
         "TLS keys of routes",
         "a new cluster key brings new certificates; revoke the old ones at their issuer",

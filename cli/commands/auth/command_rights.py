@@ -26,7 +26,8 @@ _COMMANDS_OF = {
     "TracePath": "net trace",
     "Doctor": "doctor",
     "ReadMetrics": "metrics",
-    "ReadSpace": "df, maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect",
+    "ReadSpace": "df, maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect,"
+    "net address ls, net address inspect",
     "RaftStatus": "raft status",
     "GetEncryption": "net encryption status",
     "GrowPools": "net grow",
@@ -59,7 +60,7 @@ _COMMANDS_OF = {
     "ListAudit": "audit",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
     "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable,"
-    "region, route retry",
+    "net address, region, route retry",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {

@@ -7,12 +7,14 @@ from typing import Any
 
 from daemon import lookup
 from daemon.access.call import Call
+from daemon.commands.cluster_address import check_new_address
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
 from daemon.state.level import require_level
 from daemon.state.webhooks import plan_webhook
 from proto import control_pb2 as control
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.http_pb2 import Fault
 from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
@@ -22,7 +24,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.forms import form_of
-from spec.stored import STORED, Stored
+from spec.stored import STORED, Stored, with_article
 
 OBJECTS_MAX = 200  # of one kind
 
@@ -62,12 +64,14 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
     """Raises Refused: CONFLICT, EXHAUSTED."""
     table: list[Any] = list(store.table(_kind(row).message))
     if any(each.meta.name == made.meta.name for each in table):
-        raise Refused(f"there is a {row.word} {made.meta.name} already; remove it first", Kind.CONFLICT)
+        raise Refused(f"there is {with_article(row.word)} {made.meta.name} already; remove it first", Kind.CONFLICT)
     if not _has_own_limit(made) and sum(not _has_own_limit(each) for each in table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
     if isinstance(made, Webhook):
         return plan_webhook(store, made)
     require_level(store, form_of(row.form).level(made), "these options")
+    if isinstance(made, ClusterAddress):
+        check_new_address(store, made)
     if isinstance(made, Fault):
         service = lookup.find_service(store, made.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):

@@ -1,4 +1,4 @@
-"""Floating addresses: outside addresses of services, each held by one healthy host. Pure.
+"""Floating addresses: outside addresses of services and of the cluster, each held by one healthy host. Pure.
 
 The holder is a node by a lease in the store; its host puts the address on an interface and lets the kernel drop it
 when it is cut off for as long as it takes to be declared down (daemon/agent/floating_agent.py), so that no two hosts
@@ -10,19 +10,22 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
 from daemon.state.draft import Draft
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.routes import serves_ingress
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
 
 
 def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """Gives each address that a service asks for to a host, and moves those whose host is not fit any more.
+    """Gives each address that a service or the cluster asks for to a host, and moves those whose host is unfit.
 
     The present holder keeps it while it is fit; else it goes to the host with most ready tasks of its services, and
     among equals to the one that holds fewest addresses. Without a fit host it stays where it is."""
-    wanted = _wanted(draft)
+    of_cluster = {each.ip: each for each in draft.store.table(ClusterAddress) if each.ip}
+    wanted = {**_wanted(draft), **{address: [] for address in of_cluster}}
     held = {
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
         for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
@@ -34,9 +37,14 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         lease = held.get(address)
         services = filter(None, (draft.store.get(objects.Service, each) for each in wanted[address]))
         routed = any(each.spec.http.routes for each in services)
-        if lease is not None and lease.holder_id in nodes and _fit(nodes[lease.holder_id], routed):
+        holder = nodes.get(lease.holder_id) if lease is not None else None
+        if address in of_cluster:
+            able = _best_for_cluster(draft, of_cluster[address], holder)
+        elif holder is not None and _fit(holder, routed):
             continue
-        if not (able := [node_id for node_id, node in nodes.items() if _fit(node, routed)]):
+        else:
+            able = [node_id for node_id, node in nodes.items() if _fit(node, routed)]
+        if not able or (holder is not None and holder.meta.id in able):
             continue
         ready = _ready_tasks(draft, wanted[address])
         best = min(able, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
@@ -47,6 +55,29 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
             fresh = draft.leases.floating_address(address, best)
             assert fresh is not None
             draft.create(fresh)
+
+
+def _best_for_cluster(draft: Draft, address: ClusterAddress, holder: objects.Node | None) -> list[str]:
+    """Only voters serve the API. Where no host serves both that and ingress, ingress comes first."""
+    allowed, table = allowed_hosts(address), draft.store.table(objects.Node)
+    for kind in (_serves_both, _serves_routes, _serves_api):
+        if holder is not None and kind(holder) and allowed(holder):
+            return [holder.meta.id]
+        if found := [node.meta.id for node in table.where(kind) if allowed(node)]:
+            return found
+    return []
+
+
+def _serves_both(node: objects.Node) -> bool:
+    return node.voter and _serves_routes(node)
+
+
+def _serves_routes(node: objects.Node) -> bool:
+    return _fit(node, routed=True) and not proxy_fails(node)
+
+
+def _serves_api(node: objects.Node) -> bool:
+    return node.voter and _fit(node, routed=False)
 
 
 def _wanted(draft: Draft) -> dict[str, list[str]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from tests.simulated.world.hooks import SimulatedProvider
 from tests.simulated.world.simulation import Simulation
 from tests.simulated.world.web import SimulatedWeb
 
@@ -25,6 +26,7 @@ class Links:
         self.names: dict[str, list[str]] = {}  # of DNS
         self.programs: dict[str, bytes | None] = {}  # what those of `[join] addresses` print; None: it hangs
         self.announced: dict[Host, tuple[str, int]] = {}  # by mDNS
+        self.provider = SimulatedProvider()
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()

@@ -70,6 +70,9 @@ class SimulatedMachine:
     def programs(self) -> SimulatedPrograms:
         return SimulatedPrograms(self._host)
 
+    async def run_hook(self, _hook: str, *rest: Any) -> str:
+        return await self._host.links.provider.run(self._host.name, *rest)
+
     def versions(self) -> Versions:
         return Versions(self._host.folder / "versions")
 

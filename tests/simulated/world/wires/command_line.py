@@ -18,6 +18,7 @@ import outcome
 import cli.main
 from cli import connection
 from cli.credentials import exchange
+from cli.transport import addresses
 from cli.transport.addresses import probed
 from proto.rules.addresses import API_NAME, place_text
 from tests.simulated.world.wires.channel import BlockingChannel
@@ -51,7 +52,8 @@ class Command:
             (time, "monotonic", lambda: self._simulation.now_s),
             (time, "time_ns", self._host.clock.unix_ns),
             (connection, "_probe", self._probe),
-            (connection, "race", lambda places, probe: (probed(place, probe) for place in places)),  # without threads
+            (addresses, "race", lambda places, probe: (probed(place, probe) for place in places)),  # without threads
+            (connection, "records_of", self._records_of),
             (connection, "_open", self._open),
             (exchange, "_dial", self._dial_join_port),
             (exchange, "_secured", lambda context, plain: plain.secured(context)),
@@ -103,6 +105,10 @@ class Command:
         over: list[None] = []
         self._simulation.later(seconds, lambda: (over.append(None), self._wake()))
         self._wait(lambda: over or condition(), "a pause to end")
+
+    def _records_of(self, place: str) -> list[str]:
+        name, _, port = place.rpartition(":")
+        return [f"{each}:{port}" for each in self._host.links.provider.records.get(f"{name}.", ())] or [place]
 
     def _probe(self, place: str) -> None:
         self._dial(place).close()

@@ -1,0 +1,35 @@
+"""`net address ls`: the addresses of the cluster, and where they lead."""
+
+from __future__ import annotations
+
+import argparse
+
+from cli.commands.inspect import fetch
+from cli.connection import connect
+from cli.printing import output
+from proto.cluster_address_pb2 import ClusterAddress
+
+
+def ls(options: argparse.Namespace) -> int:
+    found = sorted(fetch(connect(options), "address", "").addresses, key=lambda each: each.meta.name)
+    headings = ("NAME", "ADDRESS", "HOOK", "HOSTS", "RECORDS", "MESSAGE")
+    return output.print_list(options, found, lambda each: each.meta.name, headings, _row)
+
+
+def _row(address: ClusterAddress) -> tuple[str, ...]:
+    status = address.status
+    messages = [
+        "" if status.hosts else "no host can serve it",
+        status.hook_problem,
+        status.note_problem,
+        *(f"waiting for region {name}" for name in status.awaited_regions),
+        *(f"region {name} is left out" for name in status.dark_regions),
+    ]
+    return (
+        address.meta.name,
+        address.ip or address.dns_name,
+        address.hook or "-",
+        ", ".join(status.hosts) or "-",
+        ", ".join(status.published if address.dns_name else ()) or "-",
+        "; ".join(filter(None, messages)) if address.HasField("status") else "starting",
+    )

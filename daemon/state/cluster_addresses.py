@@ -1,0 +1,61 @@
+"""Which hosts an address of the cluster may lead to. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable
+from ipaddress import ip_address
+
+from daemon.host.conditions import PROXY
+from daemon.state import constraints
+from daemon.state.leases import FLOATING_PREFIX, lease_id
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.addresses import is_in, pools_of
+from raft.store import Store
+
+_PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+
+
+def allowed_hosts(address: ClusterAddress) -> Callable[[objects.Node], bool]:
+    """By its constraints."""
+    needed = constraints.parse_all(address.constraints)
+    return lambda node: all(each.allows(node) for each in needed)
+
+
+def proxy_fails(node: objects.Node) -> bool:
+    return any(each.kind == PROXY for each in node.conditions)
+
+
+def is_private(ip: str) -> bool:
+    return is_in(ip, _PRIVATE)
+
+
+def usable_addresses(texts: Iterable[str]) -> list[str]:
+    """Those that can be in an A or AAAA record, as they are written there."""
+    found = []
+    for text in texts:
+        with contextlib.suppress(ValueError):
+            ip = ip_address(text)
+            if not (ip.is_loopback or ip.is_multicast or ip.is_unspecified or ip.is_link_local or "%" in text):
+                found.append(str(ip))
+    return found
+
+
+def holder_of(store: Store, ip: str) -> objects.Node | None:
+    """The host that a floating address was last given to, unless it is down."""
+    lease = store.get(objects.Lease, lease_id(FLOATING_PREFIX + ip))
+    node = store.get(objects.Node, lease.holder_id) if lease is not None else None
+    return node if node is not None and node.state != objects.NODE_STATE_DOWN else None
+
+
+def floating_refusal(store: Store, ip: str) -> str:
+    """Why it cannot be a floating address, of a service or of the cluster; empty where it can."""
+    for cluster in store.table(objects.Cluster):
+        for pool in pools_of(cluster.network):
+            if is_in(ip, [pool]):
+                return f"the floating address {ip} is in {pool}, the cluster's own"
+    for node in store.table(objects.Node):
+        if ip in (node.address, node.public_address):
+            return f"{ip} is the address of host {node.meta.name} and cannot float"
+    return ""

@@ -1,0 +1,144 @@
+"""Addresses of the cluster: a floating address or a DNS name for its ingress and API (`fairway net address`)."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+
+from proto.cluster_address_pb2 import ClusterAddress
+from spec.constraints import constraint_problem
+from spec.forms import Form, SealedLines
+from spec.kinds import Choice, Duration, Flag, Text, Texts, one_of, read_by, text_of
+from spec.network import FLOATING_ADDRESS
+from spec.problems import At
+from spec.table import Field
+
+ADDRESS_LEVEL = 8  # see raft/features.py
+TTL_S_DEFAULT = 30
+NAME_CHARACTERS_MAX = 180  # leaves room for the label of a region's TXT record
+_DNS_NAME = r"(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?"
+
+
+@dataclass(frozen=True)
+class ShippedHook:
+    """The variables that it reads all begin with `prefix`. `assigns`: it also moves floating addresses."""
+
+    prefix: str
+    needs: tuple[str, ...]
+    takes: tuple[str, ...]
+    assigns: bool = False
+
+
+SHIPPED_HOOKS = {
+    "rfc2136": ShippedHook("RFC2136_", ("SERVER", "KEY"), ("ZONE",)),
+    "hetzner": ShippedHook("HCLOUD_", ("TOKEN",), ("ENDPOINT",), assigns=True),
+    "cloudflare": ShippedHook("CLOUDFLARE_", ("API_TOKEN",), ("BASE_URL",)),
+}
+
+
+def variables_of(text: str) -> dict[str, str]:
+    """Of a file as a shell or Docker reads it. Raises ValueError, which never shows a value."""
+    found = {}
+    for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
+        if line and not line.startswith("#"):
+            if (match := re.fullmatch(r"(?:export\s+)?([A-Za-z_]\w*)\s*=\s*(['\"]?)(.*)\2", line, re.ASCII)) is None:
+                raise ValueError(f"line {number} is not NAME=VALUE")
+            found[match[1]] = match[3]
+    return found
+
+
+class _DnsName(Text):
+    def parse(self, value: Any) -> str:
+        text = text_of(value).strip().removesuffix(".").lower()
+        if not text.isascii():
+            raise ValueError(f"{text!r} is not ASCII; write it in Punycode (xn--)")
+        return text
+
+
+def _hook_problem(text: str) -> str:
+    known = text in SHIPPED_HOOKS or text.startswith("/")
+    return "" if known else f"{text!r} is neither an absolute path nor {one_of(SHIPPED_HOOKS)}"
+
+
+def _check(address: ClusterAddress, at: At) -> None:
+    if bool(address.ip) == bool(address.dns_name):
+        at.refuse("needs either --ip or --dns")
+        return
+    if address.ip:
+        for key, value in (("ttl", address.ttl_s), ("family", address.family), ("all-regions", address.all_regions)):
+            if value:
+                at[key].refuse("needs --dns")
+    if not address.hook:
+        for key, given in (("dns", address.dns_name), ("env", address.sealed_env)):
+            if given:
+                at[key].refuse("needs --hook")
+    elif (hook := SHIPPED_HOOKS.get(address.hook)) is not None:
+        _check_shipped(address, hook, at)
+
+
+def _check_shipped(address: ClusterAddress, hook: ShippedHook, at: At) -> None:
+    if address.ip and not hook.assigns:
+        at["hook"].refuse(f"{address.hook} sets DNS records, and cannot assign an IP address")
+        return
+    try:
+        given = variables_of(address.sealed_env.decode(errors="replace"))
+    except ValueError:
+        return  # the field says so
+    known = [hook.prefix + each for each in (*hook.needs, *hook.takes)]
+    if missing := [each for each in known[: len(hook.needs)] if not given.get(each)]:
+        at["env"].refuse(f"the hook {address.hook} needs {' and '.join(missing)}")
+    for name in given:
+        if name.startswith(hook.prefix) and name not in known:
+            at["env"].refuse(f"{name} is not {one_of(known)}")
+
+
+def _settle(address: ClusterAddress) -> None:
+    address.ClearField("status")
+    if address.ip:
+        address.ip = FLOATING_ADDRESS.parse(address.ip)
+    else:
+        address.ttl_s = address.ttl_s or TTL_S_DEFAULT
+
+
+ADDRESS = Form(
+    Field("ip", "ip", FLOATING_ADDRESS, "floating address, which one healthy host holds"),
+    Field(
+        "dns",
+        "dns_name",
+        _DnsName(_DNS_NAME, "app.example.com", what="a DNS name", characters_max=NAME_CHARACTERS_MAX),
+        "name whose A and AAAA records follow the healthy ingress hosts",
+        "NAME",
+    ),
+    Field("hook", "hook", Text(rule=_hook_problem), f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"),
+    Field(
+        "env",
+        "sealed_env",
+        SealedLines(rule=read_by(variables_of), characters_max=16_384),
+        "variable of the hook, stored encrypted; - reads them from standard input",
+        "NAME=VALUE",
+    ),
+    Field(
+        "constraint",
+        "constraints",
+        Texts(Text(rule=constraint_problem), count_max=16),
+        "use only such hosts, as in 'node.labels.zone == fra'",
+    ),
+    Field("ttl", "ttl_s", Duration(1000, 86_400_000, unit_ms=1000), f"of the records (default: {TTL_S_DEFAULT}s)"),
+    Field(
+        "family",
+        "family",
+        Choice(
+            {
+                "both": ClusterAddress.FAMILY_UNSPECIFIED,
+                "ipv4": ClusterAddress.FAMILY_IPV4,
+                "ipv6": ClusterAddress.FAMILY_IPV6,
+            }
+        ),
+        "publish ipv4, ipv6 or both (default)",
+    ),
+    Field("all-regions", "all_regions", Flag(), "also publish the ingress hosts of the other regions"),
+    rule=_check,
+    settle=_settle,
+    level=lambda _: ADDRESS_LEVEL,
+)
