@@ -68,7 +68,7 @@ class _Regions:
             (folder / "shop.json").write_text(json.dumps({"name": "shop", "services": {"web": IDLE, "api": api}}))
             self.fairway(region, "image", "load", str(images.build("busybox")))
             self.fairway(region, "allow", "export", "shop")
-            self.fairway(region, "deploy", str(folder / "shop.json"), "--settle", "0s")
+            self.fairway(region, "deploy", str(folder / "shop.json"), "--detach")
             for port in (HTTP_PORT, TCP_PORT) if region != "eu" else ():
                 stack.enter_context(_serving(self.namespace(region, "api"), port, region))
         stack.enter_context(_serving(self.namespace("us"), TCP_PORT, "us"))
@@ -83,11 +83,17 @@ class _Regions:
         daemon = Path(f"/proc/{self.lab.process_ids(HOSTS[region])['fairwayd']}")
         if not service:
             return daemon / "ns/net"
-        task = json.loads(self.fairway(region, "ps", f"shop/{service}", "-o", "json"))[0]
-        return daemon / "root/run/fairway/netns" / str(task["meta"]["id"] if "meta" in task else task["id"])
+
+        def running() -> list[str]:
+            tasks = json.loads(self.fairway(region, "ps", f"shop/{service}", "-o", "json"))
+            return [each["meta"]["id"] for each in tasks if each["status"]["state"] == "running"]
+
+        wait(lambda: bool(running()), f"{service} runs in {region}", 30)
+        return daemon / "root/run/fairway/netns" / running()[0]
 
     def address(self, name: str) -> str:
-        said = self.fairway("eu", "exec", "shop/web", "--", "nslookup", "-type=a", f"{name}.fairway.internal")
+        look = f"until nslookup -type=a {name}.fairway.internal; do sleep 1; done"
+        said = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
         return said.rpartition("Address:")[2].strip()
 
 
