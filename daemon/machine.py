@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import grpc
 import trio
-from proto.data_backups_pb2 import BackupAccess
 
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
+from daemon.hooks.running import run_hook
+from daemon.host.discovery import Discovery
 from daemon.host.system import System
 from daemon.identity.tls import NodeTls
 from daemon.maintenance.programs import Programs
@@ -27,9 +28,11 @@ from daemon.volumes.renewing import RenewalThread
 from daemon.web_page.process import serve_page
 from net.network import Network
 from net.overlay.floating import FloatingAddresses
+from net.overlay.site_tunnel import SiteTunnel
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from net.proxy.proxy import Proxy
+from proto.data_backups_pb2 import BackupAccess
 from proto.process.clock import Clock
 from proto.process.grpc_trio import Portal
 from proto.process.sockets import Sockets
@@ -71,6 +74,9 @@ class Machine:
             on_note,
         )
 
+    def site_tunnel(self) -> SiteTunnel:
+        return SiteTunnel(self._config.network.interface_prefix, self._config.host.run_folder)
+
     def floating_addresses(self) -> FloatingAddresses:
         return FloatingAddresses()
 
@@ -84,6 +90,10 @@ class Machine:
 
     def programs(self) -> Programs:
         return Programs(self._config.host.state_folder, self._config.host.run_folder)
+
+    async def run_hook(self, hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
+        """Raises HookFailed."""
+        return await run_hook(hook, arguments, variables, seconds)
 
     def versions(self) -> Versions:
         return Versions()
@@ -118,6 +128,9 @@ class Machine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return Peers(tls.channel_credentials)
+
+    def discovery(self) -> Discovery:
+        return Discovery()
 
     def web(self) -> Web:
         return Web()

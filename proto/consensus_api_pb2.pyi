@@ -266,6 +266,7 @@ class RestoreRequest(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     AT_UNIX_MS_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     sealing_key: _builtins.bytes
     node_name: _builtins.str
@@ -276,6 +277,8 @@ class RestoreRequest(_message.Message):
     """the last state up to then; 0: the newest"""
     cluster: _builtins.str
     """name or id, where it has the state of several"""
+    public_address: _builtins.str
+    """ADDRESS[:PORT]; empty: that of fairwayd.toml, or of the node that it replaces"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -294,10 +297,11 @@ class RestoreRequest(_message.Message):
         source: _data_backups_pb2.BackupAccess | None = ...,
         at_unix_ms: _builtins.int = ...,
         cluster: _builtins.str = ...,
+        public_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "at_unix_ms", b"at_unix_ms", "cluster", b"cluster", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "sealing_key", b"sealing_key", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "at_unix_ms", b"at_unix_ms", "cluster", b"cluster", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "public_address", b"public_address", "sealing_key", b"sealing_key", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

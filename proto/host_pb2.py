@@ -27,6 +27,7 @@ from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import address_pools_pb2 as proto_dot_address__pools__pb2
 from proto import data_backups_pb2 as proto_dot_data__backups__pb2
 from proto import events_pb2 as proto_dot_events__pb2
+from proto import exports_pb2 as proto_dot_exports__pb2
 from proto import history_pb2 as proto_dot_history__pb2
 from proto import alerts_pb2 as proto_dot_alerts__pb2
 from proto import http_pb2 as proto_dot_http__pb2
@@ -102,6 +103,7 @@ try:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto_dot_shipped__pb2
 except AttributeError:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto.shipped_pb2
+from proto import paths_pb2 as proto_dot_paths__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
@@ -112,7 +114,7 @@ from proto.hands_pb2 import *
 from proto.garbage_pb2 import *
 from proto.volume_data_pb2 import *
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/host.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x18proto/accounts_api.proto\x1a\x19proto/address_pools.proto\x1a\x18proto/data_backups.proto\x1a\x12proto/events.proto\x1a\x13proto/history.proto\x1a\x12proto/alerts.proto\x1a\x10proto/http.proto\x1a\x14proto/key_sets.proto\x1a\x13proto/storage.proto\x1a\x11proto/audit.proto\x1a\x11proto/chaos.proto\x1a\x13proto/leaving.proto\x1a\x17proto/maintenance.proto\x1a\x13proto/metrics.proto\x1a\x13proto/objects.proto\x1a\x14proto/rotation.proto\x1a\x12proto/doctor.proto\x1a\x11proto/hands.proto\x1a\x13proto/garbage.proto\x1a\x17proto/volume_data.proto\"\x91\x06\n\nHostReport\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x18\n\x10network_revision\x18\x02 \x01(\x04\x12%\n\x05tasks\x18\x03 \x03(\x0b\x32\x16.fairway.v1.TaskReport\x12\x30\n\x0b\x64\x65scription\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12%\n\x04life\x18\x96\x01 \x01(\x0b\x32\x16.fairway.v1.DaemonLife\x12\x0e\n\x06images\x18\x05 \x03(\t\x12\x16\n\x0eimages_changed\x18\x06 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\x12\x15\n\rfeature_level\x18\x08 \x01(\r\x12\x17\n\x0f\x66\x61irway_version\x18\t \x01(\t\x12-\n\nconditions\x18\n \x03(\x0b\x32\x19.fairway.v1.NodeCondition\x12\x1a\n\x12\x63onditions_changed\x18\x0b \x01(\x08\x12\x30\n\nencryption\x18\r \x01(\x0b\x32\x1c.fairway.v1.EncryptionReport\x12#\n\x05loads\x18\x10 \x03(\x0b\x32\x14.fairway.v1.TaskLoad\x12\x19\n\x11volumes_unchanged\x18< \x03(\t\x12\x1f\n\x17volumes_unchanged_known\x18= \x01(\x08\x12\x19\n\x11volumes_discarded\x18\x1e \x03(\t\x12)\n\x07volumes\x18> \x03(\x0b\x32\x18.fairway.v1.VolumeReport\x12%\n\x05\x66inds\x18\x46 \x03(\x0b\x32\x16.fairway.v1.VolumeFind\x12\x34\n\x07\x64igests\x18_ \x03(\x0b\x32#.fairway.v1.HostReport.DigestsEntry\x12\x14\n\x0cheartbeat_ms\x18n \x01(\r\x12\'\n\x08symptoms\x18\xae\x03 \x01(\x0b\x32\x14.fairway.v1.Symptoms\x1a.\n\x0c\x44igestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x06:\x02\x38\x01\"\xd2\x01\n\x08TaskLoad\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x02 \x01(\r\x12\x12\n\ncpu_millis\x18\x03 \x01(\r\x12\x0f\n\x07\x63lients\x18\x04 \x01(\r\x12\x15\n\rclients_known\x18\x05 \x01(\x08\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x04\x12\x11\n\tcpu_known\x18\n \x01(\x08\x12)\n\x07scraped\x18\x0b \x03(\x0b\x32\x18.fairway.v1.ScrapedValueJ\x04\x08\x07\x10\x08J\x04\x08\x08\x10\tJ\x04\x08\t\x10\n\"M\n\x0cScrapedValue\x12\x0e\n\x06metric\x18\x01 \x01(\x0c\x12\r\n\x05known\x18\x02 \x01(\x08\x12\r\n\x05value\x18\x03 \x01(\x01\x12\x0f\n\x07problem\x18\x04 \x01(\t\"K\n\x10\x45ncryptionReport\x12&\n\x04keys\x18\x01 \x03(\x0b\x32\x18.fairway.v1.WireGuardKey\x12\x0f\n\x07problem\x18\x02 \x01(\t\"S\n\nTaskReport\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12&\n\x06status\x18\x02 \x01(\x0b\x32\x16.fairway.v1.TaskStatus\x12\x0c\n\x04gone\x18\x03 \x01(\x08\"\xd4\x02\n\x0fHostInstruction\x12\x1d\n\x15\x61\x63knowledged_sequence\x18\x01 \x01(\x04\x12 \n\x18\x63luster_network_revision\x18\x02 \x01(\x04\x12$\n\x05state\x18\x03 \x01(\x0b\x32\x15.fairway.v1.HostState\x12\x16\n\x0eleader_unix_ms\x18\x04 \x01(\x03\x12\x11\n\tpulse_key\x18\x05 \x01(\x0c\x12L\n\x11service_revisions\x18_ \x03(\x0b\x32\x31.fairway.v1.HostInstruction.ServiceRevisionsEntry\x12\x14\n\x0cheartbeat_ms\x18n \x01(\r\x12\x12\n\ncommitting\x18o \x01(\x08\x1a\x37\n\x15ServiceRevisionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\" \n\x0fSerialisedState\x12\r\n\x05state\x18\x03 \x01(\x0c\"\x87\x02\n\tHostState\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12!\n\x03put\x18\x03 \x03(\x0b\x32\x14.fairway.v1.HostItem\x12\x14\n\x0cremoved_keys\x18\x04 \x03(\t\x12\x12\n\nnames_logs\x18\x05 \x01(\x08\x12\x0f\n\x07resumed\x18_ \x01(\x08\x12\x33\n\x07\x64igests\x18` \x03(\x0b\x32\".fairway.v1.HostState.DigestsEntry\x12\x13\n\x0bunconfirmed\x18\x61 \x01(\x08\x1a.\n\x0c\x44igestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x06:\x02\x38\x01\"\xc3\x05\n\x08HostItem\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07partial\x18_ \x01(\x08\x12\x13\n\x0bnext_images\x18n \x03(\t\x12&\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x13.fairway.v1.ClusterH\x00\x12 \n\x04node\x18\x03 \x01(\x0b\x32\x10.fairway.v1.NodeH\x00\x12(\n\x08\x66rontend\x18\x04 \x01(\x0b\x32\x14.fairway.v1.FrontendH\x00\x12(\n\x08\x65ndpoint\x18\x05 \x01(\x0b\x32\x14.fairway.v1.EndpointH\x00\x12&\n\x07network\x18\x06 \x01(\x0b\x32\x13.fairway.v1.NetworkH\x00\x12 \n\x04task\x18\x07 \x01(\x0b\x32\x10.fairway.v1.TaskH\x00\x12$\n\x06volume\x18\x08 \x01(\x0b\x32\x12.fairway.v1.VolumeH\x00\x12\"\n\x05image\x18\t \x01(\x0b\x32\x11.fairway.v1.ImageH\x00\x12$\n\x06policy\x18\n \x01(\x0b\x32\x12.fairway.v1.PolicyH\x00\x12%\n\x08\x66loating\x18\x0b \x01(\x0b\x32\x11.fairway.v1.LeaseH\x00\x12.\n\x0b\x63\x65rtificate\x18\x0c \x01(\x0b\x32\x17.fairway.v1.CertificateH\x00\x12\"\n\x05\x66\x61ult\x18\r \x01(\x0b\x32\x11.fairway.v1.FaultH\x00\x12%\n\x07key_set\x18\x32 \x01(\x0b\x32\x12.fairway.v1.KeySetH\x00\x12-\n\nrevocation\x18\xd2\x01 \x01(\x0b\x32\x16.fairway.v1.RevocationH\x00\x12,\n\x06\x61lerts\x18\xae\x03 \x01(\x0b\x32\x19.fairway.v1.AlertSettingsH\x00\x12%\n\x06tenant\x18\xa2\x02 \x01(\x0b\x32\x12.fairway.v1.TenantH\x00\x42\x06\n\x04item\"\x19\n\x17ReadPolicyCountsRequest\"k\n\x15ReadPolicyCountsReply\x12\'\n\x06\x63ounts\x18\x01 \x03(\x0b\x32\x17.fairway.v1.PolicyCount\x12)\n\x07\x64\x65nials\x18\x02 \x03(\x0b\x32\x18.fairway.v1.PolicyDenial\"@\n\x0bPolicyCount\x12\x11\n\tpolicy_id\x18\x01 \x01(\t\x12\x0f\n\x07packets\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\"r\n\x0cPolicyDenial\x12\x11\n\tpolicy_id\x18\x01 \x01(\t\x12\x0f\n\x07unix_ms\x18\x02 \x01(\x03\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x0c\n\x04port\x18\x06 \x01(\r\"\x13\n\x11\x46indLeaderRequest\"E\n\x0f\x46indLeaderReply\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x03 \x01(\r\"7\n\x12LeaderMovedRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x02 \x01(\r\"\x12\n\x10LeaderMovedReply\".\n\x17RenewCertificateRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\"L\n\x15RenewCertificateReply\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x02 \x01(\x0c\"\x11\n\x0fReadRaftRequest\"\xd2\x01\n\nRaftMember\x12\x0c\n\x04role\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x11\n\tleader_id\x18\x03 \x01(\t\x12\x14\n\x0c\x63ommit_index\x18\x04 \x01(\x04\x12\x18\n\x10\x61pplied_revision\x18\x05 \x01(\x04\x12\x0e\n\x06quorum\x18\x06 \x01(\x08\x12\x0e\n\x06voters\x18\x07 \x03(\t\x12#\n\x05peers\x18\x08 \x03(\x0b\x32\x14.fairway.v1.RaftPeer\x12\r\n\x05\x65rror\x18\t \x01(\t\x12\x11\n\tdisk_full\x18\n \x01(\x08\"Z\n\x08RaftPeer\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x15\n\rlast_heard_ms\x18\x02 \x01(\x03\x12\x13\n\x0blag_entries\x18\x03 \x01(\x03\x12\x11\n\tconnected\x18\x04 \x01(\x08\"7\n\x0fReadBlobRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x02 \x01(\x03\"2\n\rReadBlobReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\"e\n\x0cOfferedLayer\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x17\n\x0fmanifest_digest\x18\x03 \x01(\t\x12\x18\n\x10image_size_bytes\x18\x04 \x01(\x03\"\x11\n\x0fTakeLayersReply\"#\n\x10\x46indBlobsRequest\x12\x0f\n\x07\x64igests\x18\x01 \x03(\t\"/\n\x0e\x46indBlobsReply\x12\x0c\n\x04held\x18\x01 \x03(\t\x12\x0f\n\x07sending\x18\x02 \x01(\r\"\'\n\x14ReadTaskFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\"<\n\x12ReadTaskFilesReply\x12&\n\x05\x66iles\x18\x01 \x03(\x0b\x32\x17.fairway.v1.FileContent\"/\n\x0b\x46ileContent\x12\x0f\n\x07\x66ile_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\"\xd0\x01\n\x0eReadLogRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x02 \x01(\x08\x12\x12\n\ntail_lines\x18\x03 \x01(\x03\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12%\n\x06stream\x18\x06 \x01(\x0e\x32\x15.fairway.v1.LogStream\x12\r\n\x05share\x18\x07 \x01(\t\x12%\n\x06search\x18\x08 \x01(\x0b\x32\x15.fairway.v1.LogSearch\"\x93\x01\n\tLogSearch\x12\x0f\n\x07pattern\x18\x01 \x01(\t\x12\x13\n\x0bignore_case\x18\x02 \x01(\x08\x12\x14\n\x0c\x66ixed_string\x18\x03 \x01(\x08\x12\x15\n\rcontext_lines\x18\x04 \x01(\r\x12\r\n\x05where\x18\x05 \x03(\t\x12\x14\n\x0cnewest_first\x18\x06 \x01(\x08\x12\x0e\n\x06invert\x18\x07 \x01(\x08\"\xac\x01\n\x08LogChunk\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x11\n\ttask_name\x18\x02 \x01(\t\x12\"\n\x05lines\x18\x03 \x03(\x0b\x32\x13.fairway.v1.LogLine\x12\x0b\n\x03\x61pp\x18\x04 \x01(\t\x12\x0c\n\x04node\x18\x05 \x01(\t\x12\x10\n\x08searched\x18\x06 \x01(\x08\x12\x12\n\nincomplete\x18\x07 \x01(\x08\x12\x17\n\x0fscanned_unix_ns\x18\x08 \x01(\x03\"x\n\x07LogLine\x12\x0f\n\x07unix_ns\x18\x01 \x01(\x03\x12\x16\n\x0estandard_error\x18\x02 \x01(\x08\x12\x0c\n\x04text\x18\x03 \x01(\x0c\x12\x0f\n\x07matches\x18\x04 \x03(\r\x12\x0f\n\x07\x63ontext\x18\x05 \x01(\x08\x12\x14\n\x0c\x62\x65gins_group\x18\x06 \x01(\x08\"\xa2\x01\n\tExecInput\x12&\n\x05start\x18\x01 \x01(\x0b\x32\x15.fairway.v1.ExecStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12*\n\x06resize\x18\x03 \x01(\x0b\x32\x18.fairway.v1.TerminalSizeH\x00\x12\x15\n\x0b\x63lose_stdin\x18\x04 \x01(\x08H\x00\x12\x10\n\x06signal\x18\x05 \x01(\tH\x00\x42\x07\n\x05input\"\xbc\x02\n\tExecStart\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0b\n\x03tty\x18\x03 \x01(\x08\x12\r\n\x05stdin\x18\x04 \x01(\x08\x12;\n\x0b\x65nvironment\x18\x05 \x03(\x0b\x32&.fairway.v1.ExecStart.EnvironmentEntry\x12\x0c\n\x04user\x18\x06 \x01(\t\x12\x13\n\x0bworking_dir\x18\x07 \x01(\t\x12&\n\x04size\x18\x08 \x01(\x0b\x32\x18.fairway.v1.TerminalSize\x12\x0e\n\x06\x61ttach\x18\x14 \x01(\x08\x12%\n\x05\x64\x65\x62ug\x18\x15 \x01(\x0b\x32\x16.fairway.v1.DebugStart\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"1\n\nDebugStart\x12\r\n\x05image\x18\x01 \x01(\t\x12\x14\n\x0cimage_digest\x18\x02 \x01(\t\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\r\x12\x0c\n\x04rows\x18\x02 \x01(\r\"O\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x42\x08\n\x06output\"W\n\x0cJoinGreeting\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x01 \x01(\x0c\x12+\n\x0b\x61uthorities\x18\xc0\x02 \x03(\x0b\x32\x15.fairway.v1.Authority\"\x1d\n\nJoinOrigin\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"\xf3\x02\n\x0bJoinRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_secret\x18\x02 \x01(\x0c\x12\x1f\n\x17\x63\x65rtificate_request_pem\x18\x03 \x01(\x0c\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x06 \x01(\r\x12\x11\n\traft_port\x18\x07 \x01(\r\x12\x30\n\x0b\x64\x65scription\x18\x08 \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12\x33\n\x06labels\x18\t \x03(\x0b\x32#.fairway.v1.JoinRequest.LabelsEntry\x12\x11\n\tjoin_port\x18\n \x01(\r\x12.\n\x08\x65xchange\x18\xd2\x01 \x01(\x0b\x32\x1b.fairway.v1.ExchangeRequest\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x85\x02\n\tJoinReply\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x03 \x01(\x0c\x12\x12\n\ncluster_id\x18\x04 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x05 \x01(\t\x12\r\n\x05voter\x18\x06 \x01(\x08\x12\x13\n\x0b\x63luster_key\x18\x07 \x01(\x0c\x12\x1f\n\x05nodes\x18\x08 \x03(\x0b\x32\x10.fairway.v1.Node\x12\x10\n\x08warnings\x18\x14 \x03(\t\x12,\n\x08\x65xchange\x18\xd2\x01 \x01(\x0b\x32\x19.fairway.v1.ExchangeReply\x12\x10\n\x07removed\x18\xc0\x02 \x01(\x08*N\n\tLogStream\x12\x13\n\x0fLOG_STREAM_BOTH\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x32\xca\x1c\n\x04Host\x12\x42\n\x07Session\x12\x16.fairway.v1.HostReport\x1a\x1b.fairway.v1.HostInstruction(\x01\x30\x01\x12H\n\nFindLeader\x12\x1d.fairway.v1.FindLeaderRequest\x1a\x1b.fairway.v1.FindLeaderReply\x12K\n\x0bLeaderMoved\x12\x1e.fairway.v1.LeaderMovedRequest\x1a\x1c.fairway.v1.LeaderMovedReply\x12Z\n\x10RenewCertificate\x12#.fairway.v1.RenewCertificateRequest\x1a!.fairway.v1.RenewCertificateReply\x12Q\n\rCheckRotation\x12 .fairway.v1.CheckRotationRequest\x1a\x1e.fairway.v1.CheckRotationReply\x12@\n\x0cLeaveCluster\x12\x18.fairway.v1.LeaveRequest\x1a\x16.fairway.v1.LeaveReply\x12H\n\nStoreAudit\x12\x1d.fairway.v1.StoreAuditRequest\x1a\x1b.fairway.v1.StoreAuditReply\x12]\n\x11ReturnRevocations\x12$.fairway.v1.ReturnRevocationsRequest\x1a\".fairway.v1.ReturnRevocationsReply\x12N\n\x0c\x43heckScraper\x12\x1f.fairway.v1.CheckScraperRequest\x1a\x1d.fairway.v1.CheckScraperReply\x12\x44\n\x08ReadBlob\x12\x1b.fairway.v1.ReadBlobRequest\x1a\x19.fairway.v1.ReadBlobReply0\x01\x12\x45\n\tFindBlobs\x12\x1c.fairway.v1.FindBlobsRequest\x1a\x1a.fairway.v1.FindBlobsReply\x12\x45\n\nTakeLayers\x12\x18.fairway.v1.OfferedLayer\x1a\x1b.fairway.v1.TakeLayersReply(\x01\x12=\n\x07ReadLog\x12\x1a.fairway.v1.ReadLogRequest\x1a\x14.fairway.v1.LogChunk0\x01\x12\x39\n\x04\x45xec\x12\x15.fairway.v1.ExecInput\x1a\x16.fairway.v1.ExecOutput(\x01\x30\x01\x12\x42\n\x08StopTask\x12\x1b.fairway.v1.StopTaskRequest\x1a\x19.fairway.v1.StopTaskReply\x12J\n\nSignalTask\x12\x1e.fairway.v1.SignalTasksRequest\x1a\x1c.fairway.v1.SignalTasksReply\x12G\n\tHoldFault\x12\x1c.fairway.v1.HoldFaultRequest\x1a\x1a.fairway.v1.HoldFaultReply0\x01\x12\x45\n\tReadUsage\x12\x1c.fairway.v1.ReadUsageRequest\x1a\x1a.fairway.v1.ReadUsageReply\x12W\n\x0fReadHostHistory\x12\".fairway.v1.ReadHostHistoryRequest\x1a .fairway.v1.ReadHostHistoryReply\x12K\n\x0bKeepSummary\x12\x1e.fairway.v1.KeepSummaryRequest\x1a\x1c.fairway.v1.KeepSummaryReply\x12Q\n\rListProcesses\x12 .fairway.v1.ListProcessesRequest\x1a\x1e.fairway.v1.ListProcessesReply\x12\x44\n\x08\x43opyFrom\x12\x1b.fairway.v1.CopyFromRequest\x1a\x19.fairway.v1.CopyFromReply0\x01\x12>\n\x06\x43opyTo\x12\x19.fairway.v1.CopyToRequest\x1a\x17.fairway.v1.CopyToReply(\x01\x12\x42\n\x07\x46orward\x12\x18.fairway.v1.ForwardInput\x1a\x19.fairway.v1.ForwardOutput(\x01\x30\x01\x12P\n\x0cImportVolume\x12\x1f.fairway.v1.ImportVolumeRequest\x1a\x1d.fairway.v1.ImportVolumeReply(\x01\x12P\n\x0c\x45xportVolume\x12\x1f.fairway.v1.ExportVolumeRequest\x1a\x1d.fairway.v1.ExportVolumeReply0\x01\x12\x41\n\x0cRunBackupJob\x12\x15.fairway.v1.BackupJob\x1a\x1a.fairway.v1.BackupJobState\x12]\n\x11\x43heckBackupTarget\x12$.fairway.v1.CheckBackupTargetRequest\x1a\".fairway.v1.CheckBackupTargetReply\x12K\n\x0bRenewClaims\x12\x1e.fairway.v1.RenewClaimsRequest\x1a\x1c.fairway.v1.RenewClaimsReply\x12?\n\x07Promise\x12\x1a.fairway.v1.PromiseRequest\x1a\x18.fairway.v1.PromiseReply\x12\x41\n\nListPoints\x12\x16.fairway.v1.CopyHeader\x1a\x1b.fairway.v1.ListPointsReply\x12G\n\tWriteCopy\x12\x1c.fairway.v1.WriteCopyRequest\x1a\x1a.fairway.v1.WriteCopyReply(\x01\x12@\n\tReadSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x15.fairway.v1.HostSpace\x12Q\n\x0e\x43ollectGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1c.fairway.v1.CollectedGarbage\x12?\n\x08ReadRaft\x12\x1b.fairway.v1.ReadRaftRequest\x1a\x16.fairway.v1.RaftMember\x12H\n\nReadEvents\x12\x1d.fairway.v1.ReadEventsRequest\x1a\x1b.fairway.v1.ReadEventsReply\x12?\n\x07\x45xamine\x12\x1a.fairway.v1.ExamineRequest\x1a\x18.fairway.v1.ExamineReply\x12T\n\x0eReadHostRoutes\x12!.fairway.v1.ReadHostRoutesRequest\x1a\x1f.fairway.v1.ReadHostRoutesReply\x12J\n\x0bObservePath\x12\x1e.fairway.v1.ObservePathRequest\x1a\x1b.fairway.v1.PathObservation\x12Z\n\x10ReadPolicyCounts\x12#.fairway.v1.ReadPolicyCountsRequest\x1a!.fairway.v1.ReadPolicyCountsReply\x12K\n\x0bReadMetrics\x12\x1e.fairway.v1.ReadMetricsRequest\x1a\x1c.fairway.v1.ReadMetricsReply\x12Q\n\rReadTaskFiles\x12 .fairway.v1.ReadTaskFilesRequest\x1a\x1e.fairway.v1.ReadTaskFilesReply\x12Z\n\x10ReadProxySecrets\x12#.fairway.v1.ReadProxySecretsRequest\x1a!.fairway.v1.ReadProxySecretsReply\x12K\n\x0bReadTraffic\x12\x1e.fairway.v1.ReadTrafficRequest\x1a\x1c.fairway.v1.ReadTrafficReply\x12P\n\rCompareVolume\x12 .fairway.v1.CompareVolumeRequest\x1a\x1d.fairway.v1.VolumeDifferences\x12\x46\n\nRunProgram\x12\x1d.fairway.v1.RunProgramRequest\x1a\x19.fairway.v1.ProgramStatus\x12`\n\x12ReadMaintenanceLog\x12%.fairway.v1.ReadMaintenanceLogRequest\x1a#.fairway.v1.ReadMaintenanceLogReply\x12H\n\nVerifyHost\x12\x1d.fairway.v1.VerifyHostRequest\x1a\x1b.fairway.v1.VerifyHostReplyP\x12P\x13P\x14\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/host.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x18proto/accounts_api.proto\x1a\x19proto/address_pools.proto\x1a\x18proto/data_backups.proto\x1a\x12proto/events.proto\x1a\x13proto/exports.proto\x1a\x13proto/history.proto\x1a\x12proto/alerts.proto\x1a\x10proto/http.proto\x1a\x14proto/key_sets.proto\x1a\x13proto/storage.proto\x1a\x11proto/audit.proto\x1a\x11proto/chaos.proto\x1a\x13proto/leaving.proto\x1a\x17proto/maintenance.proto\x1a\x13proto/metrics.proto\x1a\x13proto/objects.proto\x1a\x11proto/paths.proto\x1a\x14proto/rotation.proto\x1a\x12proto/doctor.proto\x1a\x11proto/hands.proto\x1a\x13proto/garbage.proto\x1a\x17proto/volume_data.proto\"\xa4\x06\n\nHostReport\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x18\n\x10network_revision\x18\x02 \x01(\x04\x12%\n\x05tasks\x18\x03 \x03(\x0b\x32\x16.fairway.v1.TaskReport\x12\x30\n\x0b\x64\x65scription\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12%\n\x04life\x18\x96\x01 \x01(\x0b\x32\x16.fairway.v1.DaemonLife\x12\x0e\n\x06images\x18\x05 \x03(\t\x12\x16\n\x0eimages_changed\x18\x06 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\x12\x15\n\rfeature_level\x18\x08 \x01(\r\x12\x17\n\x0f\x66\x61irway_version\x18\t \x01(\t\x12-\n\nconditions\x18\n \x03(\x0b\x32\x19.fairway.v1.NodeCondition\x12\x1a\n\x12\x63onditions_changed\x18\x0b \x01(\x08\x12\x30\n\nencryption\x18\r \x01(\x0b\x32\x1c.fairway.v1.EncryptionReport\x12#\n\x05loads\x18\x10 \x03(\x0b\x32\x14.fairway.v1.TaskLoad\x12\x19\n\x11volumes_unchanged\x18< \x03(\t\x12\x1f\n\x17volumes_unchanged_known\x18= \x01(\x08\x12\x19\n\x11volumes_discarded\x18\x1e \x03(\t\x12)\n\x07volumes\x18> \x03(\x0b\x32\x18.fairway.v1.VolumeReport\x12%\n\x05\x66inds\x18\x46 \x03(\x0b\x32\x16.fairway.v1.VolumeFind\x12\x34\n\x07\x64igests\x18_ \x03(\x0b\x32#.fairway.v1.HostReport.DigestsEntry\x12\x14\n\x0cheartbeat_ms\x18n \x01(\r\x12\x11\n\x08site_key\x18\x91\x01 \x01(\x0c\x12\'\n\x08symptoms\x18\xae\x03 \x01(\x0b\x32\x14.fairway.v1.Symptoms\x1a.\n\x0c\x44igestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x06:\x02\x38\x01\"\xd2\x01\n\x08TaskLoad\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x02 \x01(\r\x12\x12\n\ncpu_millis\x18\x03 \x01(\r\x12\x0f\n\x07\x63lients\x18\x04 \x01(\r\x12\x15\n\rclients_known\x18\x05 \x01(\x08\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x04\x12\x11\n\tcpu_known\x18\n \x01(\x08\x12)\n\x07scraped\x18\x0b \x03(\x0b\x32\x18.fairway.v1.ScrapedValueJ\x04\x08\x07\x10\x08J\x04\x08\x08\x10\tJ\x04\x08\t\x10\n\"M\n\x0cScrapedValue\x12\x0e\n\x06metric\x18\x01 \x01(\x0c\x12\r\n\x05known\x18\x02 \x01(\x08\x12\r\n\x05value\x18\x03 \x01(\x01\x12\x0f\n\x07problem\x18\x04 \x01(\t\"K\n\x10\x45ncryptionReport\x12&\n\x04keys\x18\x01 \x03(\x0b\x32\x18.fairway.v1.WireGuardKey\x12\x0f\n\x07problem\x18\x02 \x01(\t\"S\n\nTaskReport\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12&\n\x06status\x18\x02 \x01(\x0b\x32\x16.fairway.v1.TaskStatus\x12\x0c\n\x04gone\x18\x03 \x01(\x08\"\xd4\x02\n\x0fHostInstruction\x12\x1d\n\x15\x61\x63knowledged_sequence\x18\x01 \x01(\x04\x12 \n\x18\x63luster_network_revision\x18\x02 \x01(\x04\x12$\n\x05state\x18\x03 \x01(\x0b\x32\x15.fairway.v1.HostState\x12\x16\n\x0eleader_unix_ms\x18\x04 \x01(\x03\x12\x11\n\tpulse_key\x18\x05 \x01(\x0c\x12L\n\x11service_revisions\x18_ \x03(\x0b\x32\x31.fairway.v1.HostInstruction.ServiceRevisionsEntry\x12\x14\n\x0cheartbeat_ms\x18n \x01(\r\x12\x12\n\ncommitting\x18o \x01(\x08\x1a\x37\n\x15ServiceRevisionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\" \n\x0fSerialisedState\x12\r\n\x05state\x18\x03 \x01(\x0c\"\x87\x02\n\tHostState\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12!\n\x03put\x18\x03 \x03(\x0b\x32\x14.fairway.v1.HostItem\x12\x14\n\x0cremoved_keys\x18\x04 \x03(\t\x12\x12\n\nnames_logs\x18\x05 \x01(\x08\x12\x0f\n\x07resumed\x18_ \x01(\x08\x12\x33\n\x07\x64igests\x18` \x03(\x0b\x32\".fairway.v1.HostState.DigestsEntry\x12\x13\n\x0bunconfirmed\x18\x61 \x01(\x08\x1a.\n\x0c\x44igestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x06:\x02\x38\x01\"\x97\x06\n\x08HostItem\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07partial\x18_ \x01(\x08\x12\x13\n\x0bnext_images\x18n \x03(\t\x12&\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x13.fairway.v1.ClusterH\x00\x12 \n\x04node\x18\x03 \x01(\x0b\x32\x10.fairway.v1.NodeH\x00\x12(\n\x08\x66rontend\x18\x04 \x01(\x0b\x32\x14.fairway.v1.FrontendH\x00\x12(\n\x08\x65ndpoint\x18\x05 \x01(\x0b\x32\x14.fairway.v1.EndpointH\x00\x12&\n\x07network\x18\x06 \x01(\x0b\x32\x13.fairway.v1.NetworkH\x00\x12 \n\x04task\x18\x07 \x01(\x0b\x32\x10.fairway.v1.TaskH\x00\x12$\n\x06volume\x18\x08 \x01(\x0b\x32\x12.fairway.v1.VolumeH\x00\x12\"\n\x05image\x18\t \x01(\x0b\x32\x11.fairway.v1.ImageH\x00\x12$\n\x06policy\x18\n \x01(\x0b\x32\x12.fairway.v1.PolicyH\x00\x12%\n\x08\x66loating\x18\x0b \x01(\x0b\x32\x11.fairway.v1.LeaseH\x00\x12.\n\x0b\x63\x65rtificate\x18\x0c \x01(\x0b\x32\x17.fairway.v1.CertificateH\x00\x12\"\n\x05\x66\x61ult\x18\r \x01(\x0b\x32\x11.fairway.v1.FaultH\x00\x12%\n\x07key_set\x18\x32 \x01(\x0b\x32\x12.fairway.v1.KeySetH\x00\x12)\n\x06region\x18\xc8\x01 \x01(\x0b\x32\x16.fairway.v1.PeerRegionH\x00\x12\'\n\x08imported\x18\xc9\x01 \x01(\x0b\x32\x12.fairway.v1.ImportH\x00\x12-\n\nrevocation\x18\xd2\x01 \x01(\x0b\x32\x16.fairway.v1.RevocationH\x00\x12,\n\x06\x61lerts\x18\xae\x03 \x01(\x0b\x32\x19.fairway.v1.AlertSettingsH\x00\x12%\n\x06tenant\x18\xa2\x02 \x01(\x0b\x32\x12.fairway.v1.TenantH\x00\x42\x06\n\x04item\"\x19\n\x17ReadPolicyCountsRequest\"k\n\x15ReadPolicyCountsReply\x12\'\n\x06\x63ounts\x18\x01 \x03(\x0b\x32\x17.fairway.v1.PolicyCount\x12)\n\x07\x64\x65nials\x18\x02 \x03(\x0b\x32\x18.fairway.v1.PolicyDenial\"@\n\x0bPolicyCount\x12\x11\n\tpolicy_id\x18\x01 \x01(\t\x12\x0f\n\x07packets\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\"r\n\x0cPolicyDenial\x12\x11\n\tpolicy_id\x18\x01 \x01(\t\x12\x0f\n\x07unix_ms\x18\x02 \x01(\x03\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x0c\n\x04port\x18\x06 \x01(\r\"\x13\n\x11\x46indLeaderRequest\"]\n\x0f\x46indLeaderReply\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x03 \x01(\r\x12\x16\n\rrelay_node_id\x18\x91\x01 \x01(\t\"7\n\x12LeaderMovedRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x02 \x01(\r\"\x12\n\x10LeaderMovedReply\".\n\x17RenewCertificateRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\"L\n\x15RenewCertificateReply\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x02 \x01(\x0c\"\x11\n\x0fReadRaftRequest\"\xd2\x01\n\nRaftMember\x12\x0c\n\x04role\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x11\n\tleader_id\x18\x03 \x01(\t\x12\x14\n\x0c\x63ommit_index\x18\x04 \x01(\x04\x12\x18\n\x10\x61pplied_revision\x18\x05 \x01(\x04\x12\x0e\n\x06quorum\x18\x06 \x01(\x08\x12\x0e\n\x06voters\x18\x07 \x03(\t\x12#\n\x05peers\x18\x08 \x03(\x0b\x32\x14.fairway.v1.RaftPeer\x12\r\n\x05\x65rror\x18\t \x01(\t\x12\x11\n\tdisk_full\x18\n \x01(\x08\"Z\n\x08RaftPeer\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x15\n\rlast_heard_ms\x18\x02 \x01(\x03\x12\x13\n\x0blag_entries\x18\x03 \x01(\x03\x12\x11\n\tconnected\x18\x04 \x01(\x08\"7\n\x0fReadBlobRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x02 \x01(\x03\"2\n\rReadBlobReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\"e\n\x0cOfferedLayer\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x17\n\x0fmanifest_digest\x18\x03 \x01(\t\x12\x18\n\x10image_size_bytes\x18\x04 \x01(\x03\"\x11\n\x0fTakeLayersReply\"#\n\x10\x46indBlobsRequest\x12\x0f\n\x07\x64igests\x18\x01 \x03(\t\"/\n\x0e\x46indBlobsReply\x12\x0c\n\x04held\x18\x01 \x03(\t\x12\x0f\n\x07sending\x18\x02 \x01(\r\"\'\n\x14ReadTaskFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\"<\n\x12ReadTaskFilesReply\x12&\n\x05\x66iles\x18\x01 \x03(\x0b\x32\x17.fairway.v1.FileContent\"/\n\x0b\x46ileContent\x12\x0f\n\x07\x66ile_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\"\xd0\x01\n\x0eReadLogRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x02 \x01(\x08\x12\x12\n\ntail_lines\x18\x03 \x01(\x03\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12%\n\x06stream\x18\x06 \x01(\x0e\x32\x15.fairway.v1.LogStream\x12\r\n\x05share\x18\x07 \x01(\t\x12%\n\x06search\x18\x08 \x01(\x0b\x32\x15.fairway.v1.LogSearch\"\x93\x01\n\tLogSearch\x12\x0f\n\x07pattern\x18\x01 \x01(\t\x12\x13\n\x0bignore_case\x18\x02 \x01(\x08\x12\x14\n\x0c\x66ixed_string\x18\x03 \x01(\x08\x12\x15\n\rcontext_lines\x18\x04 \x01(\r\x12\r\n\x05where\x18\x05 \x03(\t\x12\x14\n\x0cnewest_first\x18\x06 \x01(\x08\x12\x0e\n\x06invert\x18\x07 \x01(\x08\"\xac\x01\n\x08LogChunk\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x11\n\ttask_name\x18\x02 \x01(\t\x12\"\n\x05lines\x18\x03 \x03(\x0b\x32\x13.fairway.v1.LogLine\x12\x0b\n\x03\x61pp\x18\x04 \x01(\t\x12\x0c\n\x04node\x18\x05 \x01(\t\x12\x10\n\x08searched\x18\x06 \x01(\x08\x12\x12\n\nincomplete\x18\x07 \x01(\x08\x12\x17\n\x0fscanned_unix_ns\x18\x08 \x01(\x03\"x\n\x07LogLine\x12\x0f\n\x07unix_ns\x18\x01 \x01(\x03\x12\x16\n\x0estandard_error\x18\x02 \x01(\x08\x12\x0c\n\x04text\x18\x03 \x01(\x0c\x12\x0f\n\x07matches\x18\x04 \x03(\r\x12\x0f\n\x07\x63ontext\x18\x05 \x01(\x08\x12\x14\n\x0c\x62\x65gins_group\x18\x06 \x01(\x08\"\xa2\x01\n\tExecInput\x12&\n\x05start\x18\x01 \x01(\x0b\x32\x15.fairway.v1.ExecStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12*\n\x06resize\x18\x03 \x01(\x0b\x32\x18.fairway.v1.TerminalSizeH\x00\x12\x15\n\x0b\x63lose_stdin\x18\x04 \x01(\x08H\x00\x12\x10\n\x06signal\x18\x05 \x01(\tH\x00\x42\x07\n\x05input\"\xbc\x02\n\tExecStart\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0b\n\x03tty\x18\x03 \x01(\x08\x12\r\n\x05stdin\x18\x04 \x01(\x08\x12;\n\x0b\x65nvironment\x18\x05 \x03(\x0b\x32&.fairway.v1.ExecStart.EnvironmentEntry\x12\x0c\n\x04user\x18\x06 \x01(\t\x12\x13\n\x0bworking_dir\x18\x07 \x01(\t\x12&\n\x04size\x18\x08 \x01(\x0b\x32\x18.fairway.v1.TerminalSize\x12\x0e\n\x06\x61ttach\x18\x14 \x01(\x08\x12%\n\x05\x64\x65\x62ug\x18\x15 \x01(\x0b\x32\x16.fairway.v1.DebugStart\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"1\n\nDebugStart\x12\r\n\x05image\x18\x01 \x01(\t\x12\x14\n\x0cimage_digest\x18\x02 \x01(\t\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\r\x12\x0c\n\x04rows\x18\x02 \x01(\r\"O\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x42\x08\n\x06output\"W\n\x0cJoinGreeting\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x01 \x01(\x0c\x12+\n\x0b\x61uthorities\x18\xc0\x02 \x03(\x0b\x32\x15.fairway.v1.Authority\"\x1d\n\nJoinOrigin\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"\xb5\x03\n\x0bJoinRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_secret\x18\x02 \x01(\x0c\x12\x1f\n\x17\x63\x65rtificate_request_pem\x18\x03 \x01(\x0c\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x06 \x01(\r\x12\x11\n\traft_port\x18\x07 \x01(\r\x12\x30\n\x0b\x64\x65scription\x18\x08 \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12\x33\n\x06labels\x18\t \x03(\x0b\x32#.fairway.v1.JoinRequest.LabelsEntry\x12\x11\n\tjoin_port\x18\n \x01(\r\x12\x17\n\x0epublic_address\x18\x91\x01 \x01(\t\x12\x11\n\x08site_key\x18\x92\x01 \x01(\x0c\x12\x14\n\x0broster_only\x18\x93\x01 \x01(\x08\x12.\n\x08\x65xchange\x18\xd2\x01 \x01(\x0b\x32\x1b.fairway.v1.ExchangeRequest\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xae\x02\n\tJoinReply\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x03 \x01(\x0c\x12\x12\n\ncluster_id\x18\x04 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x05 \x01(\t\x12\r\n\x05voter\x18\x06 \x01(\x08\x12\x13\n\x0b\x63luster_key\x18\x07 \x01(\x0c\x12\x1f\n\x05nodes\x18\x08 \x03(\x0b\x32\x10.fairway.v1.Node\x12\'\n\x06roster\x18\x91\x01 \x01(\x0b\x32\x16.fairway.v1.SiteRoster\x12\x10\n\x08warnings\x18\x14 \x03(\t\x12,\n\x08\x65xchange\x18\xd2\x01 \x01(\x0b\x32\x19.fairway.v1.ExchangeReply\x12\x10\n\x07removed\x18\xc0\x02 \x01(\x08*N\n\tLogStream\x12\x13\n\x0fLOG_STREAM_BOTH\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x32\xca\x1c\n\x04Host\x12\x42\n\x07Session\x12\x16.fairway.v1.HostReport\x1a\x1b.fairway.v1.HostInstruction(\x01\x30\x01\x12H\n\nFindLeader\x12\x1d.fairway.v1.FindLeaderRequest\x1a\x1b.fairway.v1.FindLeaderReply\x12K\n\x0bLeaderMoved\x12\x1e.fairway.v1.LeaderMovedRequest\x1a\x1c.fairway.v1.LeaderMovedReply\x12Z\n\x10RenewCertificate\x12#.fairway.v1.RenewCertificateRequest\x1a!.fairway.v1.RenewCertificateReply\x12Q\n\rCheckRotation\x12 .fairway.v1.CheckRotationRequest\x1a\x1e.fairway.v1.CheckRotationReply\x12@\n\x0cLeaveCluster\x12\x18.fairway.v1.LeaveRequest\x1a\x16.fairway.v1.LeaveReply\x12H\n\nStoreAudit\x12\x1d.fairway.v1.StoreAuditRequest\x1a\x1b.fairway.v1.StoreAuditReply\x12]\n\x11ReturnRevocations\x12$.fairway.v1.ReturnRevocationsRequest\x1a\".fairway.v1.ReturnRevocationsReply\x12N\n\x0c\x43heckScraper\x12\x1f.fairway.v1.CheckScraperRequest\x1a\x1d.fairway.v1.CheckScraperReply\x12\x44\n\x08ReadBlob\x12\x1b.fairway.v1.ReadBlobRequest\x1a\x19.fairway.v1.ReadBlobReply0\x01\x12\x45\n\tFindBlobs\x12\x1c.fairway.v1.FindBlobsRequest\x1a\x1a.fairway.v1.FindBlobsReply\x12\x45\n\nTakeLayers\x12\x18.fairway.v1.OfferedLayer\x1a\x1b.fairway.v1.TakeLayersReply(\x01\x12=\n\x07ReadLog\x12\x1a.fairway.v1.ReadLogRequest\x1a\x14.fairway.v1.LogChunk0\x01\x12\x39\n\x04\x45xec\x12\x15.fairway.v1.ExecInput\x1a\x16.fairway.v1.ExecOutput(\x01\x30\x01\x12\x42\n\x08StopTask\x12\x1b.fairway.v1.StopTaskRequest\x1a\x19.fairway.v1.StopTaskReply\x12J\n\nSignalTask\x12\x1e.fairway.v1.SignalTasksRequest\x1a\x1c.fairway.v1.SignalTasksReply\x12G\n\tHoldFault\x12\x1c.fairway.v1.HoldFaultRequest\x1a\x1a.fairway.v1.HoldFaultReply0\x01\x12\x45\n\tReadUsage\x12\x1c.fairway.v1.ReadUsageRequest\x1a\x1a.fairway.v1.ReadUsageReply\x12W\n\x0fReadHostHistory\x12\".fairway.v1.ReadHostHistoryRequest\x1a .fairway.v1.ReadHostHistoryReply\x12K\n\x0bKeepSummary\x12\x1e.fairway.v1.KeepSummaryRequest\x1a\x1c.fairway.v1.KeepSummaryReply\x12Q\n\rListProcesses\x12 .fairway.v1.ListProcessesRequest\x1a\x1e.fairway.v1.ListProcessesReply\x12\x44\n\x08\x43opyFrom\x12\x1b.fairway.v1.CopyFromRequest\x1a\x19.fairway.v1.CopyFromReply0\x01\x12>\n\x06\x43opyTo\x12\x19.fairway.v1.CopyToRequest\x1a\x17.fairway.v1.CopyToReply(\x01\x12\x42\n\x07\x46orward\x12\x18.fairway.v1.ForwardInput\x1a\x19.fairway.v1.ForwardOutput(\x01\x30\x01\x12P\n\x0cImportVolume\x12\x1f.fairway.v1.ImportVolumeRequest\x1a\x1d.fairway.v1.ImportVolumeReply(\x01\x12P\n\x0c\x45xportVolume\x12\x1f.fairway.v1.ExportVolumeRequest\x1a\x1d.fairway.v1.ExportVolumeReply0\x01\x12\x41\n\x0cRunBackupJob\x12\x15.fairway.v1.BackupJob\x1a\x1a.fairway.v1.BackupJobState\x12]\n\x11\x43heckBackupTarget\x12$.fairway.v1.CheckBackupTargetRequest\x1a\".fairway.v1.CheckBackupTargetReply\x12K\n\x0bRenewClaims\x12\x1e.fairway.v1.RenewClaimsRequest\x1a\x1c.fairway.v1.RenewClaimsReply\x12?\n\x07Promise\x12\x1a.fairway.v1.PromiseRequest\x1a\x18.fairway.v1.PromiseReply\x12\x41\n\nListPoints\x12\x16.fairway.v1.CopyHeader\x1a\x1b.fairway.v1.ListPointsReply\x12G\n\tWriteCopy\x12\x1c.fairway.v1.WriteCopyRequest\x1a\x1a.fairway.v1.WriteCopyReply(\x01\x12@\n\tReadSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x15.fairway.v1.HostSpace\x12Q\n\x0e\x43ollectGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1c.fairway.v1.CollectedGarbage\x12?\n\x08ReadRaft\x12\x1b.fairway.v1.ReadRaftRequest\x1a\x16.fairway.v1.RaftMember\x12H\n\nReadEvents\x12\x1d.fairway.v1.ReadEventsRequest\x1a\x1b.fairway.v1.ReadEventsReply\x12?\n\x07\x45xamine\x12\x1a.fairway.v1.ExamineRequest\x1a\x18.fairway.v1.ExamineReply\x12T\n\x0eReadHostRoutes\x12!.fairway.v1.ReadHostRoutesRequest\x1a\x1f.fairway.v1.ReadHostRoutesReply\x12J\n\x0bObservePath\x12\x1e.fairway.v1.ObservePathRequest\x1a\x1b.fairway.v1.PathObservation\x12Z\n\x10ReadPolicyCounts\x12#.fairway.v1.ReadPolicyCountsRequest\x1a!.fairway.v1.ReadPolicyCountsReply\x12K\n\x0bReadMetrics\x12\x1e.fairway.v1.ReadMetricsRequest\x1a\x1c.fairway.v1.ReadMetricsReply\x12Q\n\rReadTaskFiles\x12 .fairway.v1.ReadTaskFilesRequest\x1a\x1e.fairway.v1.ReadTaskFilesReply\x12Z\n\x10ReadProxySecrets\x12#.fairway.v1.ReadProxySecretsRequest\x1a!.fairway.v1.ReadProxySecretsReply\x12K\n\x0bReadTraffic\x12\x1e.fairway.v1.ReadTrafficRequest\x1a\x1c.fairway.v1.ReadTrafficReply\x12P\n\rCompareVolume\x12 .fairway.v1.CompareVolumeRequest\x1a\x1d.fairway.v1.VolumeDifferences\x12\x46\n\nRunProgram\x12\x1d.fairway.v1.RunProgramRequest\x1a\x19.fairway.v1.ProgramStatus\x12`\n\x12ReadMaintenanceLog\x12%.fairway.v1.ReadMaintenanceLogRequest\x1a#.fairway.v1.ReadMaintenanceLogReply\x12H\n\nVerifyHost\x12\x1d.fairway.v1.VerifyHostRequest\x1a\x1b.fairway.v1.VerifyHostReplyP\x14P\x15P\x16\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -129,106 +131,106 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXECSTART_ENVIRONMENTENTRY']._serialized_options = b'8\001'
   _globals['_JOINREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_JOINREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_LOGSTREAM']._serialized_start=6568
-  _globals['_LOGSTREAM']._serialized_end=6646
-  _globals['_HOSTREPORT']._serialized_start=489
-  _globals['_HOSTREPORT']._serialized_end=1274
-  _globals['_HOSTREPORT_DIGESTSENTRY']._serialized_start=1228
-  _globals['_HOSTREPORT_DIGESTSENTRY']._serialized_end=1274
-  _globals['_TASKLOAD']._serialized_start=1277
-  _globals['_TASKLOAD']._serialized_end=1487
-  _globals['_SCRAPEDVALUE']._serialized_start=1489
-  _globals['_SCRAPEDVALUE']._serialized_end=1566
-  _globals['_ENCRYPTIONREPORT']._serialized_start=1568
-  _globals['_ENCRYPTIONREPORT']._serialized_end=1643
-  _globals['_TASKREPORT']._serialized_start=1645
-  _globals['_TASKREPORT']._serialized_end=1728
-  _globals['_HOSTINSTRUCTION']._serialized_start=1731
-  _globals['_HOSTINSTRUCTION']._serialized_end=2071
-  _globals['_HOSTINSTRUCTION_SERVICEREVISIONSENTRY']._serialized_start=2016
-  _globals['_HOSTINSTRUCTION_SERVICEREVISIONSENTRY']._serialized_end=2071
-  _globals['_SERIALISEDSTATE']._serialized_start=2073
-  _globals['_SERIALISEDSTATE']._serialized_end=2105
-  _globals['_HOSTSTATE']._serialized_start=2108
-  _globals['_HOSTSTATE']._serialized_end=2371
-  _globals['_HOSTSTATE_DIGESTSENTRY']._serialized_start=1228
-  _globals['_HOSTSTATE_DIGESTSENTRY']._serialized_end=1274
-  _globals['_HOSTITEM']._serialized_start=2374
-  _globals['_HOSTITEM']._serialized_end=3081
-  _globals['_READPOLICYCOUNTSREQUEST']._serialized_start=3083
-  _globals['_READPOLICYCOUNTSREQUEST']._serialized_end=3108
-  _globals['_READPOLICYCOUNTSREPLY']._serialized_start=3110
-  _globals['_READPOLICYCOUNTSREPLY']._serialized_end=3217
-  _globals['_POLICYCOUNT']._serialized_start=3219
-  _globals['_POLICYCOUNT']._serialized_end=3283
-  _globals['_POLICYDENIAL']._serialized_start=3285
-  _globals['_POLICYDENIAL']._serialized_end=3399
-  _globals['_FINDLEADERREQUEST']._serialized_start=3401
-  _globals['_FINDLEADERREQUEST']._serialized_end=3420
-  _globals['_FINDLEADERREPLY']._serialized_start=3422
-  _globals['_FINDLEADERREPLY']._serialized_end=3491
-  _globals['_LEADERMOVEDREQUEST']._serialized_start=3493
-  _globals['_LEADERMOVEDREQUEST']._serialized_end=3548
-  _globals['_LEADERMOVEDREPLY']._serialized_start=3550
-  _globals['_LEADERMOVEDREPLY']._serialized_end=3568
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=3570
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=3616
-  _globals['_RENEWCERTIFICATEREPLY']._serialized_start=3618
-  _globals['_RENEWCERTIFICATEREPLY']._serialized_end=3694
-  _globals['_READRAFTREQUEST']._serialized_start=3696
-  _globals['_READRAFTREQUEST']._serialized_end=3713
-  _globals['_RAFTMEMBER']._serialized_start=3716
-  _globals['_RAFTMEMBER']._serialized_end=3926
-  _globals['_RAFTPEER']._serialized_start=3928
-  _globals['_RAFTPEER']._serialized_end=4018
-  _globals['_READBLOBREQUEST']._serialized_start=4020
-  _globals['_READBLOBREQUEST']._serialized_end=4075
-  _globals['_READBLOBREPLY']._serialized_start=4077
-  _globals['_READBLOBREPLY']._serialized_end=4127
-  _globals['_OFFEREDLAYER']._serialized_start=4129
-  _globals['_OFFEREDLAYER']._serialized_end=4230
-  _globals['_TAKELAYERSREPLY']._serialized_start=4232
-  _globals['_TAKELAYERSREPLY']._serialized_end=4249
-  _globals['_FINDBLOBSREQUEST']._serialized_start=4251
-  _globals['_FINDBLOBSREQUEST']._serialized_end=4286
-  _globals['_FINDBLOBSREPLY']._serialized_start=4288
-  _globals['_FINDBLOBSREPLY']._serialized_end=4335
-  _globals['_READTASKFILESREQUEST']._serialized_start=4337
-  _globals['_READTASKFILESREQUEST']._serialized_end=4376
-  _globals['_READTASKFILESREPLY']._serialized_start=4378
-  _globals['_READTASKFILESREPLY']._serialized_end=4438
-  _globals['_FILECONTENT']._serialized_start=4440
-  _globals['_FILECONTENT']._serialized_end=4487
-  _globals['_READLOGREQUEST']._serialized_start=4490
-  _globals['_READLOGREQUEST']._serialized_end=4698
-  _globals['_LOGSEARCH']._serialized_start=4701
-  _globals['_LOGSEARCH']._serialized_end=4848
-  _globals['_LOGCHUNK']._serialized_start=4851
-  _globals['_LOGCHUNK']._serialized_end=5023
-  _globals['_LOGLINE']._serialized_start=5025
-  _globals['_LOGLINE']._serialized_end=5145
-  _globals['_EXECINPUT']._serialized_start=5148
-  _globals['_EXECINPUT']._serialized_end=5310
-  _globals['_EXECSTART']._serialized_start=5313
-  _globals['_EXECSTART']._serialized_end=5629
-  _globals['_EXECSTART_ENVIRONMENTENTRY']._serialized_start=5579
-  _globals['_EXECSTART_ENVIRONMENTENTRY']._serialized_end=5629
-  _globals['_DEBUGSTART']._serialized_start=5631
-  _globals['_DEBUGSTART']._serialized_end=5680
-  _globals['_TERMINALSIZE']._serialized_start=5682
-  _globals['_TERMINALSIZE']._serialized_end=5727
-  _globals['_EXECOUTPUT']._serialized_start=5729
-  _globals['_EXECOUTPUT']._serialized_end=5808
-  _globals['_JOINGREETING']._serialized_start=5810
-  _globals['_JOINGREETING']._serialized_end=5897
-  _globals['_JOINORIGIN']._serialized_start=5899
-  _globals['_JOINORIGIN']._serialized_end=5928
-  _globals['_JOINREQUEST']._serialized_start=5931
-  _globals['_JOINREQUEST']._serialized_end=6302
-  _globals['_JOINREQUEST_LABELSENTRY']._serialized_start=6257
-  _globals['_JOINREQUEST_LABELSENTRY']._serialized_end=6302
-  _globals['_JOINREPLY']._serialized_start=6305
-  _globals['_JOINREPLY']._serialized_end=6566
-  _globals['_HOST']._serialized_start=6649
-  _globals['_HOST']._serialized_end=10307
+  _globals['_LOGSTREAM']._serialized_start=6842
+  _globals['_LOGSTREAM']._serialized_end=6920
+  _globals['_HOSTREPORT']._serialized_start=529
+  _globals['_HOSTREPORT']._serialized_end=1333
+  _globals['_HOSTREPORT_DIGESTSENTRY']._serialized_start=1287
+  _globals['_HOSTREPORT_DIGESTSENTRY']._serialized_end=1333
+  _globals['_TASKLOAD']._serialized_start=1336
+  _globals['_TASKLOAD']._serialized_end=1546
+  _globals['_SCRAPEDVALUE']._serialized_start=1548
+  _globals['_SCRAPEDVALUE']._serialized_end=1625
+  _globals['_ENCRYPTIONREPORT']._serialized_start=1627
+  _globals['_ENCRYPTIONREPORT']._serialized_end=1702
+  _globals['_TASKREPORT']._serialized_start=1704
+  _globals['_TASKREPORT']._serialized_end=1787
+  _globals['_HOSTINSTRUCTION']._serialized_start=1790
+  _globals['_HOSTINSTRUCTION']._serialized_end=2130
+  _globals['_HOSTINSTRUCTION_SERVICEREVISIONSENTRY']._serialized_start=2075
+  _globals['_HOSTINSTRUCTION_SERVICEREVISIONSENTRY']._serialized_end=2130
+  _globals['_SERIALISEDSTATE']._serialized_start=2132
+  _globals['_SERIALISEDSTATE']._serialized_end=2164
+  _globals['_HOSTSTATE']._serialized_start=2167
+  _globals['_HOSTSTATE']._serialized_end=2430
+  _globals['_HOSTSTATE_DIGESTSENTRY']._serialized_start=1287
+  _globals['_HOSTSTATE_DIGESTSENTRY']._serialized_end=1333
+  _globals['_HOSTITEM']._serialized_start=2433
+  _globals['_HOSTITEM']._serialized_end=3224
+  _globals['_READPOLICYCOUNTSREQUEST']._serialized_start=3226
+  _globals['_READPOLICYCOUNTSREQUEST']._serialized_end=3251
+  _globals['_READPOLICYCOUNTSREPLY']._serialized_start=3253
+  _globals['_READPOLICYCOUNTSREPLY']._serialized_end=3360
+  _globals['_POLICYCOUNT']._serialized_start=3362
+  _globals['_POLICYCOUNT']._serialized_end=3426
+  _globals['_POLICYDENIAL']._serialized_start=3428
+  _globals['_POLICYDENIAL']._serialized_end=3542
+  _globals['_FINDLEADERREQUEST']._serialized_start=3544
+  _globals['_FINDLEADERREQUEST']._serialized_end=3563
+  _globals['_FINDLEADERREPLY']._serialized_start=3565
+  _globals['_FINDLEADERREPLY']._serialized_end=3658
+  _globals['_LEADERMOVEDREQUEST']._serialized_start=3660
+  _globals['_LEADERMOVEDREQUEST']._serialized_end=3715
+  _globals['_LEADERMOVEDREPLY']._serialized_start=3717
+  _globals['_LEADERMOVEDREPLY']._serialized_end=3735
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=3737
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=3783
+  _globals['_RENEWCERTIFICATEREPLY']._serialized_start=3785
+  _globals['_RENEWCERTIFICATEREPLY']._serialized_end=3861
+  _globals['_READRAFTREQUEST']._serialized_start=3863
+  _globals['_READRAFTREQUEST']._serialized_end=3880
+  _globals['_RAFTMEMBER']._serialized_start=3883
+  _globals['_RAFTMEMBER']._serialized_end=4093
+  _globals['_RAFTPEER']._serialized_start=4095
+  _globals['_RAFTPEER']._serialized_end=4185
+  _globals['_READBLOBREQUEST']._serialized_start=4187
+  _globals['_READBLOBREQUEST']._serialized_end=4242
+  _globals['_READBLOBREPLY']._serialized_start=4244
+  _globals['_READBLOBREPLY']._serialized_end=4294
+  _globals['_OFFEREDLAYER']._serialized_start=4296
+  _globals['_OFFEREDLAYER']._serialized_end=4397
+  _globals['_TAKELAYERSREPLY']._serialized_start=4399
+  _globals['_TAKELAYERSREPLY']._serialized_end=4416
+  _globals['_FINDBLOBSREQUEST']._serialized_start=4418
+  _globals['_FINDBLOBSREQUEST']._serialized_end=4453
+  _globals['_FINDBLOBSREPLY']._serialized_start=4455
+  _globals['_FINDBLOBSREPLY']._serialized_end=4502
+  _globals['_READTASKFILESREQUEST']._serialized_start=4504
+  _globals['_READTASKFILESREQUEST']._serialized_end=4543
+  _globals['_READTASKFILESREPLY']._serialized_start=4545
+  _globals['_READTASKFILESREPLY']._serialized_end=4605
+  _globals['_FILECONTENT']._serialized_start=4607
+  _globals['_FILECONTENT']._serialized_end=4654
+  _globals['_READLOGREQUEST']._serialized_start=4657
+  _globals['_READLOGREQUEST']._serialized_end=4865
+  _globals['_LOGSEARCH']._serialized_start=4868
+  _globals['_LOGSEARCH']._serialized_end=5015
+  _globals['_LOGCHUNK']._serialized_start=5018
+  _globals['_LOGCHUNK']._serialized_end=5190
+  _globals['_LOGLINE']._serialized_start=5192
+  _globals['_LOGLINE']._serialized_end=5312
+  _globals['_EXECINPUT']._serialized_start=5315
+  _globals['_EXECINPUT']._serialized_end=5477
+  _globals['_EXECSTART']._serialized_start=5480
+  _globals['_EXECSTART']._serialized_end=5796
+  _globals['_EXECSTART_ENVIRONMENTENTRY']._serialized_start=5746
+  _globals['_EXECSTART_ENVIRONMENTENTRY']._serialized_end=5796
+  _globals['_DEBUGSTART']._serialized_start=5798
+  _globals['_DEBUGSTART']._serialized_end=5847
+  _globals['_TERMINALSIZE']._serialized_start=5849
+  _globals['_TERMINALSIZE']._serialized_end=5894
+  _globals['_EXECOUTPUT']._serialized_start=5896
+  _globals['_EXECOUTPUT']._serialized_end=5975
+  _globals['_JOINGREETING']._serialized_start=5977
+  _globals['_JOINGREETING']._serialized_end=6064
+  _globals['_JOINORIGIN']._serialized_start=6066
+  _globals['_JOINORIGIN']._serialized_end=6095
+  _globals['_JOINREQUEST']._serialized_start=6098
+  _globals['_JOINREQUEST']._serialized_end=6535
+  _globals['_JOINREQUEST_LABELSENTRY']._serialized_start=6490
+  _globals['_JOINREQUEST_LABELSENTRY']._serialized_end=6535
+  _globals['_JOINREPLY']._serialized_start=6538
+  _globals['_JOINREPLY']._serialized_end=6840
+  _globals['_HOST']._serialized_start=6923
+  _globals['_HOST']._serialized_end=10581
 # @@protoc_insertion_point(module_scope)

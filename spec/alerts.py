@@ -27,6 +27,8 @@ ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
 DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
 COPY_LAGGING, BACKUP_OVERDUE, BACKUP_FAILED = "copy-lagging", "backup-overdue", "backup-failed"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
+REGION_SILENT = "region-silent"
+ADDRESS_FAILING = "address-failing"
 
 OF_SERVICES = {
     BELOW_REPLICAS: Timing(120, 30),
@@ -45,6 +47,8 @@ DEFAULT_ALERTS = {
     BACKUP_FAILED: Timing(0, 0),
     CERTIFICATE_EXPIRING: Timing(600, 120),
     MAINTENANCE_STUCK: Timing(60, 30),
+    REGION_SILENT: Timing(30, 15),
+    ADDRESS_FAILING: Timing(60, 30),
     VOLUME_FILLING: Timing(120),
     VOLUME_FAILING: Timing(120),
     COPY_LAGGING: Timing(300),

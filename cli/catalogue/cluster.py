@@ -7,6 +7,7 @@ from cli.catalogue.command import (
     LABEL,
     NODE,
     OUTPUT,
+    PUBLIC_ADDRESS,
     QUIET,
     SUMMARY,
     TIMEOUT,
@@ -35,6 +36,7 @@ CLUSTER: tuple[Command, ...] = (
         (
             option("--name", default="fairway", help="name of the cluster"),
             option("--address", default="", help="address at which other hosts reach this one"),
+            PUBLIC_ADDRESS,
             option("--node-name", default="", help="name of this host (default: its host name)"),
             LABEL,
             option("--address-pool", metavar="CIDR", default="", help="address range for tasks"),
@@ -65,6 +67,7 @@ CLUSTER: tuple[Command, ...] = (
             option("--token", required=True, help="the join token, or - to read it from standard input"),
             option("--name", default="", help="name of this host (default: its host name)"),
             option("--address", dest="advertise", default="", help="address at which other hosts reach this one"),
+            PUBLIC_ADDRESS,
             LABEL,
             OUTPUT,
         ),
@@ -130,7 +133,19 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.nodes:label",
         "Set (NAME=VALUE) or remove (NAME-) node labels.",
         ("fairway node label host-2 disk=ssd", "fairway node label host-2 disk-"),
-        (NODE, option("labels", metavar="NAME=VALUE|NAME-", nargs="+"), OUTPUT),
+        (
+            NODE,
+            option("labels", metavar="NAME=VALUE|NAME-", nargs="+"),
+            flag("-f", "--force", help="in a cluster with several sites, also move the node to a zone that has hosts"),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "node public-address",
+        "cli.commands.nodes:public_address",
+        "Set or remove the address at which other sites reach a node.",
+        ("fairway node public-address host-2 203.0.113.7", "fairway node public-address host-2 none"),
+        (NODE, option("address", metavar="ADDRESS[:PORT]|none"), OUTPUT),
     ),
     Command(
         "df",
@@ -203,11 +218,13 @@ CLUSTER: tuple[Command, ...] = (
         "token create",
         "cli.commands.tokens:create",
         "Create a join token. It is shown only once.",
-        ("fairway token create", "fairway token create --role worker --valid 1h"),
         (
-            option(
-                "--role", choices=["voter", "worker"], default="voter", help="role of hosts that join with the token"
-            ),
+            "fairway token create --role voter",
+            "fairway token create --role worker --valid 1h",
+            "fairway token create --role worker --valid 90d --remove-after 1h --cloud-init > user-data",
+        ),
+        (
+            option("--role", choices=["voter", "worker"], help="role of hosts that join with it (default: voter)"),
             option("--valid", metavar="DURATION", help="how long the token is valid (default 24h)"),
             option(
                 "--uses",
@@ -224,6 +241,17 @@ CLUSTER: tuple[Command, ...] = (
                 help="set a label on hosts that join with the token; may be repeated",
             ),
             flag("--strict", help="hosts may set only self.* labels; by default one use, and 1h for a voter"),
+            option("--remove-after", metavar="DURATION", help="remove its workers once they have been down this long"),
+            flag("--cloud-init", help="print a cloud-init file with which a new machine joins"),
+            option(
+                "--address",
+                action="append",
+                default=[],
+                help="for --cloud-init: IP address, DNS name, exec:PROGRAM or lan (repeatable; default: voters)",
+            ),
+            option(
+                "--package", metavar="URL", help="for --cloud-init: Debian package to install, as URL[#sha256=DIGEST]"
+            ),
             option("--name", default="", help="name of the token"),
             QUIET,
             OUTPUT,

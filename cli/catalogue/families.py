@@ -19,6 +19,7 @@ from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
 from cli.catalogue.oidc import OIDC
 from cli.catalogue.permissions import PERMISSIONS
 from cli.catalogue.policies import POLICY
+from cli.catalogue.regions import REGIONS
 from cli.catalogue.routes import ROUTES
 from cli.catalogue.secrets import FILES
 from cli.catalogue.services import SERVICES
@@ -40,7 +41,7 @@ GROUPS = {
         "alert chaos",
     ),
     OTHERS: ("", ""),
-    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
+    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance region"),
     "people and access": ("audit", "auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
@@ -50,7 +51,7 @@ FAMILIES = {
     "service": "manage services and their rollouts",
     "volume": "manage volumes",
     "network": "manage networks",
-    "net": "manage network policies, encryption and address pools, and trace connections",
+    "net": "manage network policies, encryption, addresses and address pools, and trace connections",
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
     "route": "inspect HTTP routes",
@@ -68,6 +69,7 @@ FAMILIES = {
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
+    "region": "pair this cluster with others",
     "auth": "manage people, tokens and their rights",
     "auth token": "create tokens for programs",
     "auth provider": "manage OpenID Connect providers for logins and pipelines",
@@ -105,6 +107,7 @@ COMMANDS: tuple[Command, ...] = (
     *MAINTENANCE,
     *AUTH,
     *OIDC,
+    *REGIONS,
     *STATE,
     *DATA_BACKUPS,
 )

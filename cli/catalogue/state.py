@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import LABEL, OUTPUT, Command, flag, option
+from cli.catalogue.command import LABEL, OUTPUT, PUBLIC_ADDRESS, Command, flag, option
 from cli.catalogue.data_backups import ACCESS_OPTIONS, AT, CLUSTER, FROM
 
 _BACKUP_FILE = option("file", metavar="FILE", nargs="?", default="", help="the backup file")
@@ -85,6 +85,7 @@ STATE: tuple[Command, ...] = (
             CLUSTER,
             option("--name", default="", help="name of this host (default: its host name)"),
             option("--address", default="", help="address at which other hosts reach this one"),
+            PUBLIC_ADDRESS,
             LABEL,
             flag("--no-context", help="do not store the operator's certificate in a context"),
             _PLAN,

@@ -14,6 +14,7 @@ from cli.commands import backup_targets
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
@@ -123,6 +124,8 @@ def _send(
 ) -> control_pb2.RestoreReply:
     first.node_name, first.address, first.plan_only = options.name, options.address, plan_only
     first.labels.update(labels_of(options.label))
+    first.public_address = options.public_address
+    require_public_addresses(connect_local(options), options.public_address)
     messages = _messages(first, options.file) if options.file else iter([first])
     timeout_s = CALL_SECONDS_MAX if options.file else backup_targets.TRANSFER_SECONDS_MAX
     return connect_local(options).ask_local(asked).Restore(messages, timeout=timeout_s)

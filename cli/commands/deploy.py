@@ -34,6 +34,7 @@ from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
+from spec.exports import uses_regions
 from spec.http.auth import newer_auth
 from spec.http.level import has_new_keys
 
@@ -149,6 +150,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         spec.HasField("backup") for spec in app.services.values()
     ):
         require_level(cluster, asked, SITES_LEVEL, "backups of volumes")
+    if any(map(uses_regions, app.services.values())):
+        require_level(cluster, asked, SITES_LEVEL, "exports and policies for other regions")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:

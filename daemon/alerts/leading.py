@@ -28,10 +28,12 @@ from daemon.observe.metrics import Family, Owner, Sample
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence, Symptom
+from proto.cluster_address_pb2 import ClusterAddress
 from proto.host_pb2 import LogChunk, ReadLogRequest
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import beat, clock
+from proto.regions_pb2 import Region
 from raft.cluster_level import level_of
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
@@ -53,7 +55,9 @@ _SUBJECTS: Mapping[str, Any] = {
     "volumes": objects.Volume,
     "clusters": objects.Cluster,
     "certificates": Certificate,
+    "addresses": ClusterAddress,
     "maintenances": Maintenance,
+    "regions": Region,
 }
 
 
@@ -147,10 +151,9 @@ class _Office:
             problems.update((each.key, each) for each in found)
             if found or is_watched(subject):
                 self._again.add(subject_id)
-        unheard = self._unheard() if alerts else set()
         for alert in alerts:
             subject = subjects.get(alert.subject_id)
-            if subject is not None and alert.node in unheard and _depends_on_host(alert, around):
+            if subject is not None and self._is_unheard(alert.node) and _depends_on_host(alert, around):
                 problems.setdefault(key_of(alert), Problem(alert.meta.name, subject, excused=True))
         return problems, frozenset(each.subject_id for each in alerts) - subjects.keys()
 
@@ -176,11 +179,10 @@ class _Office:
                 found.setdefault(each.subject_id or node_id, []).append((node_id, each))
         return found
 
-    def _unheard(self) -> set[str]:
-        """Names of the hosts that have not told this leader their symptoms."""
-        told = self.leading.sessions.symptoms
-        nodes = self._store.table(objects.Node).by_id()
-        return {nodes[node_id].meta.name for node_id in nodes.keys() - told.keys()}
+    def _is_unheard(self, name: str) -> bool:
+        """Whether that host has not told this leader its symptoms."""
+        node = self._store.table(objects.Node).unique("name", name)
+        return node is not None and node.meta.id not in self.leading.sessions.symptoms
 
     def _voters(self) -> dict[str, bool]:
         status = self._voter.member.status()

@@ -7,10 +7,10 @@ import logging
 from collections.abc import Awaitable, Callable
 
 import trio
-from proto.data_backups_pb2 import BackupProgress, BackupResult
 
 from daemon.agent.task_runner import TaskFailure
 from daemon.errors import Refused
+from proto.data_backups_pb2 import BackupProgress, BackupResult
 from proto.process.side_loops import innermost, kind_and_place
 from runtime.errors import RuntimeFailure
 from storage.errors import StorageFailure

@@ -12,7 +12,6 @@ from functools import partial
 
 import grpc
 import trio
-from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupSnapshot, BackupTarget
 
 from daemon.context import VoterContext
 from daemon.data_backup import retention
@@ -30,6 +29,7 @@ from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import users_of
 from daemon.state.volumes import spec_of_slot
 from daemon.volumes.role import Signal
+from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Volume
 from proto.process import clock
 from raft.store import Store

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
-
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
 from proto.objects_pb2 import Volume
 from raft.store import Store
 from spec.volumes.backups import IMAGE, STATE

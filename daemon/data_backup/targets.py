@@ -7,7 +7,6 @@ from collections.abc import Callable
 from copy import deepcopy
 
 import trio
-from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
 
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import opened_field, seal_fields
@@ -15,6 +14,7 @@ from daemon.identity.identity import Identity
 from daemon.state.backups import find_target, status_of
 from daemon.state.level import require_level
 from daemon.state.tenants import name_in_cluster
+from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
 from proto.objects_pb2 import Tenant, Volume
 from raft.features import SITES_LEVEL
 from raft.store import Store

@@ -48,10 +48,12 @@ CHECKS = (
     "certificate authority",
     "services",
     "published ports",
+    "cluster addresses",
     "encryption",
     "conditions",
     "webhooks",
     "route certificates",
+    "regions",
     "volumes",
     "maintenance",
 )

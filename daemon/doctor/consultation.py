@@ -10,14 +10,18 @@ import grpc
 import trio
 
 from daemon.context import VoterContext
+from daemon.doctor.address_findings_plan import address_findings
 from daemon.doctor.cluster_findings_plan import CHECKS, Answer, ClusterFacts, cluster_findings, in_order
 from daemon.doctor.finding_words import note
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.host_findings_plan import CHECKS as HOST_CHECKS
 from daemon.doctor.raft_status import ask_voters
+from daemon.doctor.region_findings_plan import region_findings
 from daemon.doctor.route_ca_findings_plan import route_ca_findings
+from daemon.doctor.site_findings_plan import relay_findings
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.ingress.route_ca import describe
+from daemon.paths.rules_plan import is_any_stretched
 from daemon.rpc.asking import ask_each
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
@@ -27,6 +31,7 @@ from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.regions_pb2 import Region
 from proto.rules.addresses import place_text
 from proto.webhooks_pb2 import Webhook
 
@@ -84,7 +89,9 @@ class Consultation:
             list(store.table(Maintenance)),
             list(store.table(BackupTarget)),
         )
-        found = cluster_findings(facts)
+        found = [*cluster_findings(facts), *region_findings(store.table(Region))]
+        found += relay_findings(nodes) if is_any_stretched(store) else ()
+        found += address_findings(store)
         if store.table(objects.Cluster):
             found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from daemon.errors import Kind, Refused
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupStatus, BackupTarget
-
-from daemon.errors import Kind, Refused
 from proto.objects_pb2 import Tenant, Volume
 from proto.storage_pb2 import VolumeProblem
 from raft.store import Store

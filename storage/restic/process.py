@@ -17,8 +17,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import trio
-from proto.data_backups_pb2 import BackupAccess
 
+from proto.data_backups_pb2 import BackupAccess
 from spec.volumes.backups import secrets_of
 from storage.errors import StorageFailure
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import trio
+
 from proto.backup_policy_pb2 import BackupRetention
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
-
 from spec.volumes.backups import is_folder
 from storage.restic import process, tags
 from storage.restic.holes import dig_holes

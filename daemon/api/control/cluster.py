@@ -21,7 +21,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
 from raft.errors import NotServed
-from raft.features import COMPOSE_LEVEL
+from raft.features import COMPOSE_LEVEL, SITES_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -74,12 +74,10 @@ class ControlCluster:
         store = await call.current_store()
         sessions = call.leading().sessions
         leader_id = call.member.status().leader_id or ""
-        nodes = [lookup.find_node(store, request.node)] if request.node else list(store.table(objects.Node))
-        nodes = sorted((node for node in nodes if node.meta.name > request.after), key=lambda node: node.meta.name)
-        page = nodes[: request.limit or None]
+        page, following = views.page_of_nodes(store, request)
         return control.ListNodesReply(
             nodes=[views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id)) for node in page],
-            next=page[-1].meta.name if len(page) < len(nodes) else "",
+            next=following,
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
@@ -99,6 +97,8 @@ class ControlCluster:
         builder = TransactionBuilder().create(token)
         if token.uses_max or token.labels:
             builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
+        if token.remove_after_ms:
+            builder.needs(SITES_LEVEL)
         await call.change(lambda _store: builder)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 

@@ -20,7 +20,9 @@ from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.kernel.kernel import Kernel
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
+from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process, Simulation
+from tests.simulated.world.sites import Site
 from tests.simulated.world.wires import Wires
 
 FIRST_ADDRESS = ipaddress.ip_address("198.18.0.0")
@@ -48,12 +50,15 @@ class HostClock(clock.Clock):
 class Host:
     """Begins with power and without a daemon. Faults are injected by the test's own code or by `Simulation.later`."""
 
-    def __init__(self, simulation: Simulation, links: Links, number: int, folder: Path, **settings: object) -> None:
+    def __init__(
+        self, simulation: Simulation, links: Links, number: int, folder: Path, name: str = "", **settings: object
+    ) -> None:
         """`settings`: sections of the daemon's configuration."""
         self.simulation = simulation
         self.links = links
-        self.name = f"host-{number}"
+        self.name = name or f"host-{number}"
         self.address = str(FIRST_ADDRESS + number)
+        self.site = Site()
         self.folder = folder / self.name
         self.powered = True
         self.boots = 1
@@ -74,6 +79,7 @@ class Host:
         links.hosts.append(self)
         self.raft = HostRaft(self)
         self.kernel = Kernel(self)
+        self.proxy = SimulatedProxy(self)
 
     def note(self, what: str) -> None:
         self.simulation.note(self.name, what)

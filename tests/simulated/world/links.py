@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from tests.simulated.world.hooks import SimulatedProvider
 from tests.simulated.world.restic import Stored
 from tests.simulated.world.simulation import Simulation
 from tests.simulated.world.web import SimulatedWeb
@@ -25,6 +26,10 @@ class Links:
         self.dropped_ports: set[int] = set()
         self.web = SimulatedWeb()
         self.repositories: defaultdict[str, Stored] = defaultdict(Stored)
+        self.names: dict[str, list[str]] = {}  # of DNS
+        self.programs: dict[str, bytes | None] = {}  # what those of `[join] addresses` print; None: it hangs
+        self.announced: dict[Host, tuple[str, int]] = {}  # by mDNS
+        self.provider = SimulatedProvider()
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()
@@ -39,6 +44,7 @@ class Links:
         return bool(self._slow_s)
 
     def host_at(self, address: str) -> Host | None:
+        """Where hosts are in no sites; else see sites.py."""
         return next((host for host in self.hosts if host.address == address), None)
 
     def passes(self, source: Host, target: Host) -> bool:
