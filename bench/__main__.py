@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench import (
+    backup,
     balance,
     busy,
     cli,
@@ -23,6 +24,7 @@ from bench import (
     overlay,
     pull,
     recovery,
+    regions,
     rollout,
     schedule,
     start,
@@ -57,6 +59,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "pull": ("an image of 200 MB out of a registry, beside `ctr image pull` and skopeo", pull.measure),
     "maintenance": ("three hosts with 30 services, drained in turn, beside Docker Swarm", maintenance.measure),
     "recovery": ("how long traffic fails after a power cut, a new address or damage to the network", recovery.measure),
+    "regions": ("a call to another region beside the bare link; the time to fail over", regions.measure),
     "rollout": ("a rolling update of ten tasks, two at a time, beside Docker Swarm", rollout.measure),
     "schedule": (
         "placements a second, balance and memory of the scheduler, in simulation, beside published numbers",
@@ -69,6 +72,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     ),
     "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
     "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
+    "backup": ("a backup of a volume, beside bare restic", backup.measure),
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),

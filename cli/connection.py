@@ -23,13 +23,13 @@ from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
+from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import API_NAME, place_text
-from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT, TOO_FAST
+from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, REGION, REGION_SILENT, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
@@ -108,6 +108,7 @@ class Cluster:
         self._for_people = for_people
         self._prompts = prompts
         self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
+        self.region = ""  # that every call is passed on to; see cli/regions.py
         self._place = ""  # of the latest connection
         self._given_up: list[str] = []  # places, the latest last
         self._has_alternatives = True  # to the latest connection; not if every place was tried for it
@@ -121,7 +122,7 @@ class Cluster:
     @property
     def is_local(self) -> bool:
         """Whether this is a host's own socket, which serves Local too."""
-        return bool(self.target.socket) or self.target.is_ssh
+        return (bool(self.target.socket) or self.target.is_ssh) and not self.region
 
     def close(self) -> None:
         if self._channel is not None:
@@ -138,6 +139,7 @@ class Cluster:
             yield self
             return
         with contextlib.closing(Cluster(self.target, for_people=self._for_people, tenant=self.tenant)) as own:
+            own.region = self.region
             own._reload()
             yield own
 
@@ -146,14 +148,20 @@ class Cluster:
         self._connect(asked)
 
     def channel(self) -> grpc.Channel:
-        """For a caller that makes its own calls, and names the tenant in them. Raises CommandFailed."""
+        """For a caller that makes its own calls, and names tenant and region in them. Raises CommandFailed."""
         if self._channel is None:
             self._reload()
         return self._connect("")
 
+    def sibling(self, target: Target, region: str = "") -> Cluster:
+        """Another connection with the same tenant and settings."""
+        other = Cluster(target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        other.region = region
+        return other
+
     def successor(self, *, failed: bool) -> Cluster:
         """A new connection, while the calls on this one go on. After a failure it tries this voter last."""
-        following = Cluster(self.target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        following = self.sibling(self.target, self.region)
         following._given_up = self._without_place() if failed else self._given_up
         return following
 
@@ -199,6 +207,8 @@ class Cluster:
 
     def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""
+        if self.region:
+            raise CommandFailed(asked, f"this needs a host of region {self.region}; run it there")
         return self._attempt(asked, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
 
     def stream(
@@ -243,9 +253,10 @@ class Cluster:
             # An older build would ignore the tenant and act in another one.
             _check_tenants(stub, self.tenant)
             self._checked = channel
-        if self.tenant:
+        named = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
+        if metadata := tuple(each for each in named if each[1]):
             for name, method in list(vars(stub).items()):
-                setattr(stub, name, partial(method, metadata=((TENANT, quote(self.tenant, safe="*")),)))
+                setattr(stub, name, partial(method, metadata=metadata))
         return stub
 
     def _ask(self, asked: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
@@ -269,7 +280,8 @@ class Cluster:
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
                 failure = self._explain(asked, error)
-                if failure.exit_code != EXIT_UNREACHABLE or attempt == attempts - 1 or not self._has_alternatives:
+                is_here = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
+                if not is_here or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
                 self.reconnect()
         raise AssertionError("every attempt returns or raises")
@@ -323,14 +335,14 @@ class Cluster:
         """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
         removed. Failing that, any daemon: the call itself then says what is wrong."""
         target, reasons, refused_by_tls = self.target, {}, False
-        without_leader: list[str] = []
-        failing: list[str] = []
+        without_leader: list[tuple[str, str]] = []  # places, each with its address
+        failing: list[tuple[str, str]] = []
         self._has_alternatives = True
-        for place, error in race(places, _probe):
+        for place, address, error in race_records(places, _probe, records_of):
             if error is not None:
                 reasons[place] = why_unreachable(place, error)
                 continue
-            channel = _open(target, place)
+            channel = _open(target, address)
             try:
                 if place.startswith("/"):
                     return place, channel
@@ -342,7 +354,7 @@ class Cluster:
                     return self._open_best(asked, places, False)
                 if reply.has_leader:
                     return place, channel
-                without_leader.append(place)
+                without_leader.append((place, address))
             except grpc.RpcError as refusal:
                 if renews and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
                     channel.close()
@@ -354,15 +366,15 @@ class Cluster:
                 if by_tls or refusal_code(refusal) == CA_REPLACED:
                     reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
                 else:
-                    failing.insert(0 if refusal_code(refusal) else len(failing), place)
+                    failing.insert(0 if refusal_code(refusal) else len(failing), (place, address))
             channel.close()
         if refused_by_tls and renews and target.recover is not None:
             self.target = target.recover(target)
             if self.target.pem != target.pem:
                 return self._open_best(asked, places, False)
         self._has_alternatives = False
-        if place := next(iter(without_leader + failing), ""):
-            return place, _open(target, place)
+        for place, address in without_leader + failing:
+            return place, _open(target, address)
         message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
         raise CommandFailed(asked, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
 

@@ -13,11 +13,13 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from net.policy import Policy
+from net.policy import Policy, Selector
 
 # TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
 WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
+CROSSING_PORT = 7455  # TCP, on the tunnel address: calls of local tasks that may go to another region
+GATEWAY_PORT = 7456  # TCP, on hosts that serve routes: calls from other regions
 PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
 HOST_KEY, FRONTEND_KEY = attrgetter("node_id"), attrgetter("service_id")
 ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
@@ -52,6 +54,7 @@ class NetworkConfig:
     encryption: Encryption = Encryption()
     metadata_service: bool = False  # of the cloud that the host runs in: whether its tasks reach it
     strict: bool = False  # the cluster was created with `init --strict`
+    stretched: bool = False  # zones are sites, with a tunnel between them (proto/rules/paths.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +63,7 @@ class Host:
 
     node_id: str
     name: str
-    address: str  # on the underlay
+    address: str  # on the underlay; of a host in another site, inside the tunnel between sites
     block: str  # of its tasks' addresses
     tunnel_address: str  # the first address of its block
     tunnel_mac: str
@@ -70,6 +73,8 @@ class Host:
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
     daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
     partial: bool = False  # it knows only the endpoints that it needs: an address that it does not know may be a task's
+    far: bool = False  # it is in another site than the local host
+    public_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +96,38 @@ class Balance:
 
 
 @dataclass(frozen=True, slots=True)
+class Export:
+    """What other regions may call of a service."""
+
+    ports: tuple[int, ...]  # TCP
+    regions: tuple[str, ...] = ()  # none: all
+    failover: bool = False
+    restricted_port: int = 0  # the mesh lets only some callers reach it, so other regions need a rule that names them
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedPort:
+    number: int
+    callers: tuple[Selector, ...]  # services of this cluster that the exporting region lets in
+    takes_requests: bool = False
+    takes_streams: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Import:
+    """A service that another region exports to this one."""
+
+    region: str
+    tenant: str
+    app: str
+    service: str
+    vip: str  # of this cluster; empty: none yet
+    ports: tuple[ImportedPort, ...] = ()
+    isolated: bool = False  # its tenant is, in its own region
+    labels: tuple[tuple[str, str], ...] = ()  # other regions' are not known
+
+
+@dataclass(frozen=True, slots=True)
 class Frontend:
     """A service as balancers and DNS see it. All ports of the VIP lead to the same port of a task."""
 
@@ -107,6 +144,7 @@ class Frontend:
     balance: Balance = Balance()
     labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
     policy: Policy | None = None  # of its own, beside those that are applied apart
+    export: Export | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +195,13 @@ class Mesh:
 
 
 @dataclass(frozen=True, slots=True)
+class Regions:
+    name: str = ""  # of this cluster's own
+    imports: tuple[Import, ...] = ()
+    crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) that lead to the proxy
+
+
+@dataclass(frozen=True, slots=True)
 class DesiredNetwork:
     """All that one host needs to know."""
 
@@ -171,6 +216,7 @@ class DesiredNetwork:
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
     floating_addresses: tuple[str, ...] = ()  # any host may hold them
     isolated_tenants: tuple[str, ...] = ()  # names
+    regions: Regions | None = None  # None: nothing is exported or imported
 
 
 @dataclass(slots=True)

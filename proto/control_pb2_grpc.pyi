@@ -17,6 +17,7 @@ from proto import chaos_pb2 as _chaos_pb2
 from proto import consensus_api_pb2 as _consensus_api_pb2
 from proto import contexts_pb2 as _contexts_pb2
 from proto import control_pb2 as _control_pb2
+from proto import data_backups_pb2 as _data_backups_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import encryption_pb2 as _encryption_pb2
 from proto import files_pb2 as _files_pb2
@@ -33,6 +34,7 @@ from proto import objects_pb2 as _objects_pb2
 from proto import oidc_api_pb2 as _oidc_api_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
+from proto import regions_api_pb2 as _regions_api_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import route_ca_pb2 as _route_ca_pb2
@@ -463,6 +465,15 @@ class ControlStub:
     """Another voter leads; nothing is lost, and nobody waits for an election."""
     CreateBackup: _grpc.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]
     """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    SetBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]
+    ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupTargetsRequest, _data_backups_pb2.ListBackupTargetsReply]
+    RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.RemoveBackupTargetRequest, _data_backups_pb2.RemoveBackupTargetReply]
+    BackUpCluster: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpClusterRequest, _data_backups_pb2.StartedBackups]
+    BackUpVolume: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpVolumeRequest, _data_backups_pb2.StartedBackups]
+    RestoreVolume: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.RestoreVolumeRequest, _data_backups_pb2.StartedBackups]
+    WaitBackup: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.WaitBackupRequest, _data_backups_pb2.BackupJobState]
+    ListBackups: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupsRequest, _data_backups_pb2.ListBackupsReply]
+    VerifyBackups: _grpc.UnaryStreamMultiCallable[_data_backups_pb2.VerifyBackupsRequest, _data_backups_pb2.VerifyBackupsReply]
     Doctor: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]
@@ -488,6 +499,14 @@ class ControlStub:
     RetryCertificate: _grpc.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]
     SetWebPage: _grpc.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
+    InviteRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.InviteRegionRequest, _regions_api_pb2.InviteRegionReply]
+    """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+    JoinRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.JoinRegionRequest, _regions_api_pb2.RegionReply]
+    ListRegions: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.ListRegionsRequest, _regions_api_pb2.ListRegionsReply]
+    UpdateRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.UpdateRegionRequest, _regions_api_pb2.RegionReply]
+    RemoveRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.RemoveRegionRequest, _regions_api_pb2.RegionReply]
+    ExchangeReports: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]
+    """For the leaders of other regions."""
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _grpc.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]
@@ -629,6 +648,15 @@ class ControlAsyncStub(ControlStub):
     """Another voter leads; nothing is lost, and nobody waits for an election."""
     CreateBackup: _aio.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]  # type: ignore[assignment]
     """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    SetBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]  # type: ignore[assignment]
+    ListBackupTargets: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupTargetsRequest, _data_backups_pb2.ListBackupTargetsReply]  # type: ignore[assignment]
+    RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.RemoveBackupTargetRequest, _data_backups_pb2.RemoveBackupTargetReply]  # type: ignore[assignment]
+    BackUpCluster: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpClusterRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    BackUpVolume: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpVolumeRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    RestoreVolume: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.RestoreVolumeRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    WaitBackup: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.WaitBackupRequest, _data_backups_pb2.BackupJobState]  # type: ignore[assignment]
+    ListBackups: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupsRequest, _data_backups_pb2.ListBackupsReply]  # type: ignore[assignment]
+    VerifyBackups: _aio.UnaryStreamMultiCallable[_data_backups_pb2.VerifyBackupsRequest, _data_backups_pb2.VerifyBackupsReply]  # type: ignore[assignment]
     Doctor: _aio.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]  # type: ignore[assignment]
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]  # type: ignore[assignment]
@@ -654,6 +682,14 @@ class ControlAsyncStub(ControlStub):
     RetryCertificate: _aio.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]  # type: ignore[assignment]
     SetWebPage: _aio.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]  # type: ignore[assignment]
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
+    InviteRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.InviteRegionRequest, _regions_api_pb2.InviteRegionReply]  # type: ignore[assignment]
+    """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+    JoinRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.JoinRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    ListRegions: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.ListRegionsRequest, _regions_api_pb2.ListRegionsReply]  # type: ignore[assignment]
+    UpdateRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.UpdateRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    RemoveRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.RemoveRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    ExchangeReports: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]  # type: ignore[assignment]
+    """For the leaders of other regions."""
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _aio.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]  # type: ignore[assignment]
@@ -1244,6 +1280,69 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         """The bytes of a backup file, of one revision; writes go on meanwhile."""
 
     @_abc_1.abstractmethod
+    def SetBackupTarget(
+        self,
+        request: _data_backups_pb2.SetBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.SetBackupTargetReply, _abc.Awaitable[_data_backups_pb2.SetBackupTargetReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBackupTargets(
+        self,
+        request: _data_backups_pb2.ListBackupTargetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.ListBackupTargetsReply, _abc.Awaitable[_data_backups_pb2.ListBackupTargetsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveBackupTarget(
+        self,
+        request: _data_backups_pb2.RemoveBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.RemoveBackupTargetReply, _abc.Awaitable[_data_backups_pb2.RemoveBackupTargetReply]]: ...
+
+    @_abc_1.abstractmethod
+    def BackUpCluster(
+        self,
+        request: _data_backups_pb2.BackUpClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def BackUpVolume(
+        self,
+        request: _data_backups_pb2.BackUpVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def RestoreVolume(
+        self,
+        request: _data_backups_pb2.RestoreVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def WaitBackup(
+        self,
+        request: _data_backups_pb2.WaitBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.BackupJobState, _abc.Awaitable[_data_backups_pb2.BackupJobState]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBackups(
+        self,
+        request: _data_backups_pb2.ListBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.ListBackupsReply, _abc.Awaitable[_data_backups_pb2.ListBackupsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def VerifyBackups(
+        self,
+        request: _data_backups_pb2.VerifyBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_data_backups_pb2.VerifyBackupsReply], _abc.AsyncIterator[_data_backups_pb2.VerifyBackupsReply]]: ...
+
+    @_abc_1.abstractmethod
     def Doctor(
         self,
         request: _doctor_pb2.DoctorRequest,
@@ -1375,6 +1474,50 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _http_pb2.ReadTrafficRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_http_pb2.ReadTrafficReply, _abc.Awaitable[_http_pb2.ReadTrafficReply]]: ...
+
+    @_abc_1.abstractmethod
+    def InviteRegion(
+        self,
+        request: _regions_api_pb2.InviteRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.InviteRegionReply, _abc.Awaitable[_regions_api_pb2.InviteRegionReply]]:
+        """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+
+    @_abc_1.abstractmethod
+    def JoinRegion(
+        self,
+        request: _regions_api_pb2.JoinRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRegions(
+        self,
+        request: _regions_api_pb2.ListRegionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.ListRegionsReply, _abc.Awaitable[_regions_api_pb2.ListRegionsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateRegion(
+        self,
+        request: _regions_api_pb2.UpdateRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveRegion(
+        self,
+        request: _regions_api_pb2.RemoveRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ExchangeReports(
+        self,
+        request: _regions_api_pb2.ExchangeReportsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.ExchangeReportsReply, _abc.Awaitable[_regions_api_pb2.ExchangeReportsReply]]:
+        """For the leaders of other regions."""
 
     @_abc_1.abstractmethod
     def CreateFile(

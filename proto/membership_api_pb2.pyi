@@ -49,12 +49,15 @@ class InitialiseRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     cluster_name: _builtins.str
     node_name: _builtins.str
     """empty: host name"""
     address: _builtins.str
     """empty: the address of the default route's interface"""
+    public_address: _builtins.str
+    """ADDRESS[:PORT]; empty: that of fairwayd.toml, or none"""
     strict: _builtins.bool
     """no tokens in the reply, strict ones later, and every limit of `Allow`"""
     @_builtins.property
@@ -71,11 +74,12 @@ class InitialiseRequest(_message.Message):
         address: _builtins.str = ...,
         network: _nodes_pb2.NetworkSettings | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        public_address: _builtins.str = ...,
         strict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "public_address", b"public_address", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -151,12 +155,15 @@ class JoinClusterRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _builtins.int
     NODE_NAME_FIELD_NUMBER: _builtins.int
     ADVERTISE_ADDRESS_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """host or host:port of the join port of any voter"""
     token: _builtins.str
     node_name: _builtins.str
     advertise_address: _builtins.str
+    public_address: _builtins.str
+    """ADDRESS[:PORT] or "auto"; empty: that of fairwayd.toml, or none"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -166,11 +173,12 @@ class JoinClusterRequest(_message.Message):
         token: _builtins.str = ...,
         node_name: _builtins.str = ...,
         advertise_address: _builtins.str = ...,
+        public_address: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "advertise_address", b"advertise_address", "labels", b"labels", "node_name", b"node_name", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "advertise_address", b"advertise_address", "labels", b"labels", "node_name", b"node_name", "public_address", b"public_address", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -266,6 +274,7 @@ class LocalStatusReply(_message.Message):
     UPTIME_MS_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     CLUSTER_FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    AUTO_JOIN_FIELD_NUMBER: _builtins.int
     NOT_WORKING_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """"new", "starting" (a member), "member", "removed" """
@@ -286,6 +295,8 @@ class LocalStatusReply(_message.Message):
     """the highest that this fairwayd knows"""
     cluster_feature_level: _builtins.int
     """in use, as far as this host knows; 0: it does not"""
+    auto_join: _builtins.bool
+    """it is in no cluster and has `[join] addresses`; `message` says why it is not in"""
     @_builtins.property
     def not_working(self) -> _containers.RepeatedScalarFieldContainer[Global___LocalStatusReply.Part.ValueType]:
         """of a member; an upgrade judges the new daemon by it"""
@@ -307,11 +318,12 @@ class LocalStatusReply(_message.Message):
         uptime_ms: _builtins.int = ...,
         feature_level: _builtins.int = ...,
         cluster_feature_level: _builtins.int = ...,
+        auto_join: _builtins.bool = ...,
         not_working: _abc.Iterable[Global___LocalStatusReply.Part.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_join", b"auto_join", "cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,14 +19,17 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
 from proto.alerts_pb2 import Alert, Silence
 from proto.audit_pb2 import AuditRecord
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.data_backups_pb2 import BackupTarget
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.key_sets_pb2 import KeySet
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
+from proto.regions_pb2 import Region
 from proto.route_ca_pb2 import RouteAuthority
 from proto.webhooks_pb2 import Notice, Webhook
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, SITES_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
@@ -250,6 +253,15 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         KeySet, "key_sets", Owner.TENANT, unique={"name": _name_in_tenant}, level=MONITORING_LEVEL, for_hosts="key_set"
     ),
+    Kind(
+        ClusterAddress,
+        "addresses",
+        Owner.CLUSTER,
+        unique={"name": _name},
+        level=SITES_LEVEL,
+        secret=("sealed_env",),
+        told=(CREATED, REMOVED),
+    ),
     Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(
         Webhook,
@@ -278,6 +290,15 @@ KINDS: tuple[Kind, ...] = (
         secret=("sealed_script",),
         told=(CREATED, REMOVED),
     ),
+    Kind(
+        BackupTarget,
+        "backup_targets",
+        Owner.CLUSTER,
+        unique={"name": _name},
+        level=SITES_LEVEL,
+        secret=("sealed_access", "sealed_host_password"),
+        told=(CREATED, REMOVED),
+    ),
     Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
     Kind(Revocation, "revocations", Owner.ADMINS, level=ACCESS_LEVEL, for_hosts="revocation"),
     Kind(
@@ -296,6 +317,15 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=ACCESS_LEVEL,
         secret=("sealed_key", "sealed_next_key"),
+    ),
+    Kind(
+        Region,
+        "regions",
+        Owner.CLUSTER,
+        unique={"name": _name, "cluster": lambda region: region.cluster_id, "account": lambda each: each.account_id},
+        level=SITES_LEVEL,
+        secret=("sealed_tickets",),
+        told=(CREATED, REMOVED),
     ),
     Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
     Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, told=(CREATED, REMOVED), or_cluster=True),

@@ -25,9 +25,11 @@ HOST_DOWN, HOST_UNHEALTHY, MAJORITY_AT_RISK = "host-down", "host-unhealthy", "ma
 BELOW_REPLICAS, RESTART_LOOP, OOM_KILL, JOB_FAILED = "below-replicas", "restart-loop", "oom-kill", "job-failed"
 ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
 DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
-COPY_LAGGING, BACKUP_OVERDUE = "copy-lagging", "backup-overdue"
+COPY_LAGGING, BACKUP_OVERDUE, BACKUP_FAILED = "copy-lagging", "backup-overdue", "backup-failed"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
 IMAGE_OUTDATED = "image-outdated"
+REGION_SILENT = "region-silent"
+ADDRESS_FAILING = "address-failing"
 
 OF_SERVICES = {
     BELOW_REPLICAS: Timing(120, 30),
@@ -51,7 +53,12 @@ DEFAULT_ALERTS = {
     **OF_SERVICES,
 }
 _RESERVED = frozenset(DEFAULT_ALERTS)  # users' rules may have the names of later ones
-DEFAULT_ALERTS |= {IMAGE_OUTDATED: Timing(0, 0)}
+DEFAULT_ALERTS |= {
+    BACKUP_FAILED: Timing(0, 0),
+    REGION_SILENT: Timing(30, 15),
+    ADDRESS_FAILING: Timing(60, 30),
+    IMAGE_OUTDATED: Timing(0, 0),
+}
 REPORTED = frozenset(
     {DISK_FILLING, BACKUP_OVERDUE, CERTIFICATE_EXPIRING, VOLUME_FILLING, ROUTE_FAILING, OOM_KILL}
 )  # by hosts

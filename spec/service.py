@@ -14,6 +14,7 @@ from spec.alerts import ALERTS
 from spec.balance import BALANCE
 from spec.container import KERNEL, MICROSECONDS, RIGHTS, RUNNING
 from spec.devices import DEVICES
+from spec.exports import EXPORT
 from spec.health import HEALTH
 from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
@@ -30,6 +31,7 @@ from spec.scaling import SCALING, settle_replicas
 from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.table import Field, Table
+from spec.volumes.backups import BACKUP_HOOKS
 from spec.volumes.mounts import MOUNTS
 from spec.without_effect import WITHOUT_EFFECT
 
@@ -69,7 +71,9 @@ SERVICE = Table(
     METRICS,
     *BALANCE,
     HTTP,
+    EXPORT,
     ALERTS,
+    BACKUP_HOOKS,
     Field(
         "x-fairway.mounts",
         "",

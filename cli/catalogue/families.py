@@ -10,6 +10,7 @@ from cli.catalogue.budgets import BUDGETS
 from cli.catalogue.chaos import CHAOS
 from cli.catalogue.cluster import CLUSTER
 from cli.catalogue.command import Command
+from cli.catalogue.data_backups import DATA_BACKUPS
 from cli.catalogue.doctor import DOCTOR
 from cli.catalogue.images import IMAGES
 from cli.catalogue.maintenance import MAINTENANCE
@@ -18,6 +19,7 @@ from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
 from cli.catalogue.oidc import OIDC
 from cli.catalogue.permissions import PERMISSIONS
 from cli.catalogue.policies import POLICY
+from cli.catalogue.regions import REGIONS
 from cli.catalogue.routes import ROUTES
 from cli.catalogue.secrets import FILES
 from cli.catalogue.services import SERVICES
@@ -34,7 +36,7 @@ GROUPS = {
     "applications": ("plan config rm run trigger build stop signal attach debug cp port-forward", ""),
     "monitoring and debugging": ("events stats top inspect check metrics ui", "alert chaos ui"),
     OTHERS: ("", ""),
-    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
+    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance region"),
     "people and access": ("audit", "audit auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
@@ -44,7 +46,7 @@ FAMILIES = {
     "service": "manage services and their rollouts",
     "volume": "manage volumes",
     "network": "manage networks",
-    "net": "manage network policies, encryption and address pools, and trace connections",
+    "net": "manage network policies, encryption, addresses and address pools, and trace connections",
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
     "route": "inspect HTTP routes",
@@ -62,6 +64,7 @@ FAMILIES = {
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
+    "region": "pair this cluster with others",
     "auth": "manage people, tokens and their rights",
     "auth token": "create tokens for programs",
     "auth provider": "manage OpenID Connect providers for logins and pipelines",
@@ -69,7 +72,8 @@ FAMILIES = {
     "audit": "show who did what, and set how long it is kept",
     "token": "manage join tokens",
     "raft": "manage Raft consensus",
-    "backup": "manage backups of the cluster's state",
+    "backup": "manage backups of the cluster, and their targets",
+    "backup target": "manage the restic repositories that backups go to",
     "context": "manage contexts (clusters to connect to)",
     "schema": "print schemas for editors",
     "import": "generate Compose files from Docker containers or Swarm stacks",
@@ -98,5 +102,7 @@ COMMANDS: tuple[Command, ...] = (
     *MAINTENANCE,
     *AUTH,
     *OIDC,
+    *REGIONS,
     *STATE,
+    *DATA_BACKUPS,
 )

@@ -14,8 +14,9 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import MONITORING_LEVEL
+from cli.feature_level import MONITORING_LEVEL, require_public_addresses
 from cli.printing import output, words
+from cli.printing.plain_text import harmless
 from proto import control_pb2, leaving_pb2, objects_pb2
 from spec.overload import overload_texts
 
@@ -31,6 +32,7 @@ def init(options: argparse.Namespace) -> int:
         cluster_name=options.name,
         node_name=options.node_name,
         address=options.address,
+        public_address=options.public_address,
         network=objects_pb2.NetworkSettings(
             host_pool=options.address_pool,
             vip_pool=options.vip_pool,
@@ -43,6 +45,7 @@ def init(options: argparse.Namespace) -> int:
         strict=options.strict,
     )
     daemon = connect_local(options)
+    require_public_addresses(daemon, options.public_address)
     warn_about_host(daemon)
     reply = daemon.ask_local("make a cluster").Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.strict and reply.voter_token:
@@ -63,6 +66,8 @@ def init(options: argparse.Namespace) -> int:
         )
     else:
         print("To add a host, create a token for it: fairway token create --role voter (or worker)")
+    if options.public_address:
+        print("Give each host its site too, with --label zone=NAME, and with --public-address if it has one.")
     if context:
         print(
             f"The context {context} is stored here. To copy it to another machine, "
@@ -98,9 +103,11 @@ def join(options: argparse.Namespace) -> int:
         token=token,
         node_name=options.name,
         advertise_address=options.advertise,
+        public_address=options.public_address,
         labels=labels_of(options.label),
     )
     daemon = connect_local(options)
+    require_public_addresses(daemon, options.public_address)
     warn_about_host(daemon)
     reply = daemon.ask_local(f"join the cluster at {options.address}").Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.output == "json":
@@ -181,8 +188,9 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
     if options.output == "json":
         output.print_json({"cluster": None, "host": output.plain(host)})
     else:
-        print(host.message or f"This host belongs to no cluster ({host.phase}).")
-        print("Create one with 'fairway init', or join one with 'fairway join'.")
+        print(harmless(host.message) or f"This host belongs to no cluster ({host.phase}).")
+        if not host.auto_join:
+            print("Create one with 'fairway init', or join one with 'fairway join'.")
     return EXIT_OK
 
 

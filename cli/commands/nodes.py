@@ -11,6 +11,7 @@ from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.printing import devices as device_lines
 from cli.printing import output, words
@@ -18,6 +19,7 @@ from cli.progress.live import Live
 from cli.progress.stages import drain_progress
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, objects_pb2
+from proto.rules.paths import is_stretched, public_place
 
 REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
@@ -65,7 +67,7 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             state_words(node),
             role_words(view),
             str(view.task_count),
-            node.address,
+            f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
             f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
             f"{words.size(view.memory_reserved_bytes)}/{words.size(description.memory_bytes)}",
             words.age(node.meta.created_unix_ms, now),
@@ -123,6 +125,7 @@ def show(options: argparse.Namespace) -> int:
     runtimes = ", ".join(description.runtimes) or "runc"
     containerd = f"containerd {description.containerd_version} with {runtimes}"
     software = f"fairway {description.fairway_version} ({level}), {containerd}"
+    removal = f"automatic after {words.duration(node.remove_after_ms)} down, unless it holds a volume's data"
     rows = [
         ("Node", node.meta.name),
         ("Id", node.meta.id),
@@ -135,7 +138,9 @@ def show(options: argparse.Namespace) -> int:
         ("Lacks", "; ".join(description.missing_features)),
         ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
         ("Role", role_words(view)),
+        ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
+        ("Public", public_place(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
         ("CPU", _used(words.cores(view.cpu_reserved_millis), words.cores(description.cpu_millis))),
         ("Memory", _used(words.size(view.memory_reserved_bytes), words.size(description.memory_bytes))),
@@ -253,7 +258,7 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def label(options: argparse.Namespace) -> int:
-    request = control_pb2.UpdateNodeRequest(node=options.node)
+    request = control_pb2.UpdateNodeRequest(node=options.node, force=options.force)
     for text in options.labels:
         name, equals, value = text.partition("=")
         if equals and name:
@@ -268,6 +273,19 @@ def label(options: argparse.Namespace) -> int:
     reply = connect(options, all_tenants=True).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
     return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
+
+
+def public_address(options: argparse.Namespace) -> int:
+    cluster, asked = connect(options, all_tenants=True), f"set the public address of {options.node}"
+    require_level(cluster, asked, SITES_LEVEL, "public addresses")
+    address = "" if options.address == "none" else options.address
+    request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)
+    node = cluster.ask(asked, repeatable=True).UpdateNode(request).node
+    if address and not is_stretched(cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster):
+        output.warn("zones keep using private addresses until every voter has a public one")
+    return _changed(
+        options, node, f"has the public address {public_place(node)}" if address else "has no public address"
+    )
 
 
 def _set_availability(

@@ -12,20 +12,26 @@ from typing import Any
 
 from daemon.alerts.problems import Key, Problem
 from daemon.doctor import cluster_findings_plan as doctor
+from daemon.doctor.address_findings_plan import address_failures
 from daemon.doctor.certificate_findings_plan import certificate_expiry
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
+from daemon.doctor.region_findings_plan import region_finding
 from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
 from daemon.host import conditions
+from daemon.state.backups import target_problems
 from daemon.state.cordons import OPERATORS, cordons_of
 from daemon.state.services import volume_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings, Symptom
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from proto.regions_pb2 import Region
 from raft.store import Store
 from spec import alerts as names
 from spec.words import names_text
@@ -37,7 +43,8 @@ RESTART_MS_MAX = 300_000  # of a host that said that it stops
 _UNHEALTHY = {*conditions.BARRING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
 _OF_VOLUMES = {
     "full": names.VOLUME_FILLING,
-    "unusable": names.VOLUME_FAILING,
+    **dict.fromkeys(("unusable", "awaits-restore"), names.VOLUME_FAILING),
+    **{name: name for name in (names.BACKUP_FAILED, names.BACKUP_OVERDUE)},
     **dict.fromkeys(("copy-lags", "copy-fails", "copies-missing"), names.COPY_LAGGING),
 }
 _OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # that they report of themselves
@@ -110,8 +117,12 @@ def problems_of(subject: Any, around: Surroundings) -> list[Problem]:
             found = _of_cluster(subject, around)
         case Certificate() if subject.issuer or subject.own.problem:
             found = _found(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms))
+        case ClusterAddress():
+            found = _found(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
         case Maintenance():
             found = _of_maintenance(subject, around)
+        case Region():
+            found = _found(names.REGION_SILENT, subject, region_finding(subject))
         case _:
             return []
     worst: dict[str, Problem] = {}
@@ -186,6 +197,9 @@ def _of_cluster(cluster: objects.Cluster, around: Surroundings) -> Iterator[Prob
     of_hosts, of_routes = (each - around.now_unix_ms if each else None for each in around.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from _found(names.CERTIFICATE_EXPIRING, cluster, finding)
+    for target in around.store.table(BackupTarget):
+        for problem in target_problems(target, around.now_unix_ms):
+            yield Problem(problem.kind, cluster, problem.message, problem.advice)
 
 
 def _of_maintenance(run: Maintenance, around: Surroundings) -> Iterator[Problem]:

@@ -11,6 +11,7 @@ from daemon.access.accounts import plan_prune
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
 from daemon.address_change import follow_own_address, tell_hosts
+from daemon.addresses.leading import AddressKeeper
 from daemon.agent import project_file_access
 from daemon.agent.condition_agent import ConditionAgent
 from daemon.agent.debug_containers import DebugContainers
@@ -42,6 +43,7 @@ from daemon.api.control.oidc import ControlOidc
 from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
 from daemon.api.control.project_files import ControlShipped
+from daemon.api.control.regions import ControlRegions
 from daemon.api.control.registries import ControlRegistries
 from daemon.api.control.rotation import ControlRotation
 from daemon.api.control.routes import ControlRoutes
@@ -66,9 +68,11 @@ from daemon.api.host.secrets import SecretsApi
 from daemon.api.host.task_access import TaskAccessApi
 from daemon.api.host.tasks import TasksApi
 from daemon.api.host.volumes import VolumesApi
+from daemon.assembly.data_backups import data_backups
 from daemon.assembly.feature import Feature
 from daemon.assembly.metrics import metrics
 from daemon.assembly.parts import Parts
+from daemon.assembly.paths import paths
 from daemon.assembly.summaries import summaries
 from daemon.audit.calls import audited
 from daemon.audit.exchanges import recorded
@@ -81,6 +85,8 @@ from daemon.history.archive import Archive
 from daemon.history.gathering import Gatherer
 from daemon.history.recorder import HistoryRecorder
 from daemon.ingress.leading import IngressKeeper
+from daemon.joining.auto_join import announce
+from daemon.joining.gone_hosts import GoneHosts
 from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.key_sets.keeper import KeySetKeeper
@@ -92,14 +98,13 @@ from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.updates import ImageUpdates
 from daemon.pulling.wanted_pulls import WantedPulls
+from daemon.regions.passing import crossing_regions
 from daemon.rotation.catching_up import CatchingUp
 from daemon.rotation.following import Follower
 from daemon.rotation.leading import RotationDriver
 from daemon.rotation.returning_clients import trade_certificate
 from daemon.upgrade.fetching import PackageFetcher
-from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
-from daemon.volumes.serving import VolumeServing
 from daemon.web_page.keeper import PageKeeper
 from daemon.webhooks.alerts import AlertSender
 from daemon.webhooks.events import AuditSender, WebhookSender
@@ -140,7 +145,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
             "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
         },
         followers=[link.forwarder.leader_heard],
-        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved)],
+        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.paths)],
     )
     if voter is not None:
         yield Feature(
@@ -184,16 +189,29 @@ def oidc(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})
 
 
+def regions(parts: Parts) -> Iterator[Feature]:
+    if (exchange := parts.regions) is not None:
+        yield Feature(
+            side_loops={"connections to regions": exchange.links.run},
+            leader_loops=[exchange.loop()],
+            control_handlers=[ControlRegions(exchange)],
+            around_calls=[partial(crossing_regions, exchange.links)],
+        )
+
+
 def joining(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
+
+    def reached(node: objects.Node) -> str:
+        return parts.paths.address_of(node.meta.id, node.address)
 
     def place() -> LeaderPlace | None:
         leader = voter.leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None
-        return LeaderPlace(node.meta.id, node.address, node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
+        return LeaderPlace(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(
@@ -206,10 +224,16 @@ def joining(parts: Parts) -> Iterator[Feature]:
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_genuine(voter.store, request),
         is_voter=lambda address: any(
-            node.address == address for node in voter.store.table(objects.Node).where(has_voter_role)
+            reached(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),
     )
-    yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
+    settings = parts.config.join
+    yield Feature(
+        starts=[partial(server.run, settings.listen_address, settings.port)], leader_loops=[GoneHosts(voter).loop()]
+    )
+    if settings.announce:
+        about = parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port
+        yield Feature(side_loops={"mDNS announcement": partial(announce, *about)})
 
 
 def rotation(parts: Parts) -> Iterator[Feature]:
@@ -282,6 +306,11 @@ def networks(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)])
 
 
+def addresses(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None and parts.regions is not None:
+        yield Feature(leader_loops=[AddressKeeper(voter, parts.machine.run_hook, parts.regions.heard_s).loop()])
+
+
 def secrets(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[SecretsApi(parts.voter)])
     if parts.voter is not None:
@@ -313,7 +342,6 @@ def images(parts: Parts) -> Iterator[Feature]:
 
 def volumes(parts: Parts) -> Iterator[Feature]:
     keeper, presence, local = parts.keeper, parts.presence, parts.volumes
-    serving = VolumeServing(keeper.host, presence)
     yield Feature(
         vital_loops=[keeper.run],
         side_loops={
@@ -321,7 +349,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
             "presence of volumes": presence.run,
         },
         followers=[keeper.changed, presence.changed],
-        host_handlers=[VolumesApi(parts.voter, local, serving, VolumeImports(local, parts.view, serving))],
+        host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, keeper.host)],
     )
     if parts.voter is not None:
@@ -420,12 +448,14 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     audit,  # first, so that it records the refusals of the others
+    paths,
     membership,
     rotation,
     description,
     tasks,
     apps,
     networks,
+    addresses,
     secrets,
     images,
     volumes,
@@ -441,8 +471,10 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     alerts,
     summaries,
     backups,
+    data_backups,
     contexts,
     accounts,
     oidc,
+    regions,  # after accounts, which ends the streams that this passes on
     joining,
 )

@@ -10,6 +10,7 @@ import trio
 from daemon.access.revocation_memory import RevocationMemory
 from daemon.agent.agent import Agent
 from daemon.agent.attachments import Attachments
+from daemon.agent.dump_gate import DumpGate
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, leader_of
@@ -44,6 +45,7 @@ from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.own_renewal import is_out_of_date, sign_own
 from daemon.identity.renewal import Renewal
+from daemon.identity.site_key import public_site_key
 from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
@@ -52,14 +54,19 @@ from daemon.machine import Machine
 from daemon.observe.event_archive import EventArchive
 from daemon.observe.event_log import EventLog
 from daemon.observe.metrics import Registry
+from daemon.paths.tunnel_agent import TunnelAgent
 from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
+from daemon.regions.exchange import Exchange as RegionExchange
+from daemon.regions.links import Links
 from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
 from daemon.usage.collector import UsageCollector
+from daemon.volumes.importing import VolumeImports
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
+from daemon.volumes.serving import VolumeServing
 from daemon.volumes.usage import sample_volumes
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.objects_pb2 import Cluster
@@ -79,10 +86,12 @@ class Parts:
         places: Places,
         peers: Peers,
         voter: VoterContext | None,
+        tunnel: TunnelAgent,
     ) -> None:
         self.config, self.machine, self.identity = config, machine, identity
         self.view, self.places, self.peers, self.voter = view, places, peers, voter
-        self.reports = reports = Reports()
+        self.tunnel, self.paths = tunnel, tunnel.paths
+        self.reports = reports = Reports(public_site_key(identity.key))
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
@@ -95,6 +104,7 @@ class Parts:
         self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
         self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
+        self.regions = RegionExchange(voter, Links(voter, machine.sockets)) if voter is not None else None
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()
@@ -110,7 +120,7 @@ class Parts:
             self.pulls = ImagePulls(voter, runtime.images, intake, images.changed)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
-        failsafe = Failsafe(partial(leader_of, peers), machine.sockets)
+        failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -133,7 +143,7 @@ class Parts:
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
         )
-        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter)
+        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
@@ -155,6 +165,8 @@ class Parts:
             places.own_address,
             lambda: link.connection.connected,
             lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
+            tunnel,
+            config,
         )
         self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
         self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
@@ -166,6 +178,9 @@ class Parts:
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
         self.presence = Presence(keeper.host, volumes, keeper.open)
+        self.serving = VolumeServing(keeper.host, self.presence)
+        self.imports = VolumeImports(volumes, view, self.serving)
+        self.dump_gate = DumpGate(view)
         pools = [pool.name for pool in config.storage.pools]
         self.usage = UsageCollector(view, runtime.groups, machine.system, pools, partial(sample_volumes, keeper.host))
 
@@ -189,6 +204,7 @@ class Parts:
             self.proxy.routes_ready,
             self.presence.open,
             self.keeper.fence_kill,
+            self.dump_gate,
         )
 
     def _majority_silent_s(self) -> float:
@@ -205,7 +221,7 @@ class Parts:
                 own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)
             return await renew_by_join_port(
-                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets
+                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets, self.peers.address_of
             )
         to = self.link.leader()
         if to is None:

@@ -8,9 +8,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from daemon.identity.node_names import node_name_error
+from daemon.identity.node_names import node_name_error, own_labels_error
 from proto.rules.container_rules import runtime_problem
 from proto.rules.device_rules import is_kind, split_name
+from proto.rules.join_addresses import entries_error
+from proto.rules.paths import AUTOMATIC, read_public_place
 from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
@@ -43,6 +45,19 @@ def unicast_address_error(text: str) -> str | None:
     if value.is_unspecified or value.is_multicast or text == "255.255.255.255":
         return f"{text} is no address of one host; give the address that the other hosts reach it by"
     return None
+
+
+def public_address_error(text: str) -> str | None:
+    if text == AUTOMATIC:
+        return None
+    try:
+        address, _ = read_public_place(text)
+    except ValueError:
+        return f"{text!r} is not an IP address, with or without a port, such as 203.0.113.7 or 203.0.113.7:51900"
+    value = ipaddress.ip_address(address)
+    if value.is_loopback or value.is_link_local:
+        return f"other sites cannot reach {address}"
+    return unicast_address_error(address)
 
 
 def between(least: int, most: int) -> Mapping[str, Callable[[Any], str | None]]:
@@ -100,6 +115,16 @@ def _runtimes(values: tuple[str, ...]) -> str | None:
     return next((problem for name in values if (problem := runtime_problem(name))), None)
 
 
+def labels_in(texts: tuple[str, ...]) -> dict[str, str]:
+    """Of texts that read NAME=VALUE."""
+    return {name: value for name, _, value in (text.partition("=") for text in texts)}
+
+
+def _own_labels(texts: tuple[str, ...]) -> str | None:
+    wrong = next((text for text in texts if "=" not in text), None)
+    return own_labels_error(labels_in(texts)) if wrong is None else f"{wrong!r} is not NAME=VALUE"
+
+
 def _pools(pools: tuple[Any, ...]) -> str | None:
     if len(pools) > POOLS_MAX:
         return f"{len(pools)} pools are given; the limit is {POOLS_MAX}"
@@ -120,6 +145,7 @@ def _pattern(pattern: str, words: str) -> Mapping[str, Callable[[Any], str | Non
 address = _as_metadata(address_error)
 address_or_empty = _as_metadata(lambda text: address_error(text) if text else None)
 unicast_address_or_empty = _as_metadata(lambda text: unicast_address_error(text) if text else None)
+public_address_or_empty = _as_metadata(lambda text: public_address_error(text) if text else None)
 node_name_or_empty = _as_metadata(lambda text: node_name_error(text) if text else None)
 either = _as_metadata(lambda _value: None)
 port = between(1, 65_535)
@@ -132,6 +158,8 @@ address_ranges = _as_metadata(_address_ranges)
 device_names = _as_metadata(_device_names)
 runtimes = _as_metadata(_runtimes)
 pools = _as_metadata(_pools)
+join_addresses = _as_metadata(entries_error)
+own_labels = _as_metadata(_own_labels)
 pool_name = _pattern(POOL_NAME, "a name of letters, digits, '_', '.', '=' and '-'")
 # containerd's rule for identifiers; they also become folder names.
 containerd_name = _pattern(

@@ -22,10 +22,12 @@ from daemon.commands.services import (
     plan_remove_service,
     plan_scale,
 )
+from daemon.deploying.backups import change_policy, check_hooks, check_policy
 from daemon.deploying.builtin_networks import settle_builtin_networks
 from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import has_hostname_template, says_compose, says_storage
 from daemon.deploying.diff import spec_changes
+from daemon.deploying.exports import check_exports
 from daemon.deploying.external import check_shared_name, names_external, settle_external
 from daemon.deploying.images import check_origins, note_images
 from daemon.deploying.origin import remembered, same_project
@@ -36,6 +38,7 @@ from daemon.deploying.settling import settle_external_links, settle_init_images,
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
+from daemon.state.backups import policy_of
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
@@ -52,6 +55,7 @@ from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEV
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
+from spec.exports import uses_regions
 from spec.http.files import all_files
 from spec.http.level import has_new_keys
 from spec.kinds import Pairs
@@ -98,7 +102,9 @@ def plan_deploy(
     check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
     app = settle_confinement(store, app)
     check_permissions(store, app)
+    check_exports(store, app, app.tenant or DEFAULT_TENANT)
     _check_ipv6(store, app)
+    check_hooks(store, app)
     check_origins(store, app, images_to_build)
     deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
     deploy.tenant_and_app()
@@ -259,6 +265,7 @@ class _Deploy:
             if spec.external:
                 continue
             check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
+            check_policy(self.store, self.tenant, name, spec)
             before = table.unique("name", (*self.key, name))
             if before is None:
                 self.builder.create(
@@ -269,6 +276,7 @@ class _Deploy:
                         storage=settled(spec.storage) if spec.HasField("storage") else None,
                         shared_name=spec.shared_name,
                         seeded=spec.seeded,
+                        backup=policy_of(spec),
                     )
                 )
                 self.reply.volumes_created.append(name)
@@ -285,6 +293,7 @@ class _Deploy:
             volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
+            change_policy(draft, before, self.app, self.reply)
         self.builder.extend(draft.builder())
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 
@@ -312,6 +321,8 @@ class _Deploy:
             self.builder.needs(DATA_LEVEL)
         if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
             self.builder.needs(MONITORING_LEVEL)
+        if any(map(uses_regions, self.app.services.values())):
+            self.builder.needs(SITES_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import hashlib
 import os
 import platform
+import shutil
 import socket
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -30,6 +33,8 @@ from net.probes.observer import connection_count
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from runtime import features as runtime_features
+
+_MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/firmware/devicetree/base/serial-number")
 
 
 @dataclass(frozen=True)
@@ -60,6 +65,7 @@ class Survey:
     neighbours: Neighbours = field(default_factory=Neighbours)
     forwarding: bool = True
     clock_unsynchronised: bool = False
+    restic_missing: bool = False
     vulnerabilities: list[Finding] = field(default_factory=list)
 
 
@@ -73,6 +79,14 @@ class System:
 
     def hostname(self) -> str:
         return socket.gethostname()
+
+    def machine_id(self) -> str:
+        """Differs between copies of one image. Many copies share /etc/machine-id, but not their hardware's id."""
+        digest = hashlib.sha256()
+        for name in _MACHINE_IDS:
+            with contextlib.suppress(OSError):
+                digest.update(Path(name).read_bytes().strip().lower())
+        return digest.hexdigest()
 
     def describe(self) -> objects.NodeDescription:
         """Without what only a member knows: containerd's version, missing features, listeners."""
@@ -149,6 +163,7 @@ class System:
             neighbours=neighbours.look(self._config, pools),
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
+            restic_missing=shutil.which("restic") is None,
             vulnerabilities=facts.runtime_holes(),
         )
 

@@ -29,6 +29,10 @@ SEALED = {
         "ACME account keys and EAB keys",
         "deactivate the account at its server, then remove the issuer and create it again",
     ),
+    "addresses": (
+        "credentials of address hooks",
+        "get a new key or token from the provider, then remove the address and create it again",
+    ),
     "certificates": (
         "TLS keys of routes",
         "a new cluster key brings new certificates; revoke the old ones at their issuer",
@@ -39,6 +43,11 @@ SEALED = {
         "OIDC client secrets and session keys",
         "run `fairway auth provider update NAME --new-link`, with a new client secret",
     ),
+    "backup_targets": (
+        "passwords and keys of backup targets",
+        "make a new repository with new credentials, then `fairway backup target create NAME --replace`",
+    ),
+    "regions": ("credentials for other regions", "run `fairway region rm` on both sides, and pair them again"),
     "route_authorities": (
         "CA of routes",
         "`fairway route rotate-ca`, then give clients the new certificate",

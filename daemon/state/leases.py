@@ -104,10 +104,12 @@ class LeasePool:
         """A lease and a number from 1 to 65535. Raises Refused (EXHAUSTED)."""
         return self._ordinal("network", objects.Lease.KIND_NETWORK_ORDINAL, network_id)
 
-    def vip(self, service_id: str) -> tuple[objects.Lease, str]:
-        """A lease and the virtual address of a service. Raises Refused (EXHAUSTED)."""
+    def vip(
+        self, holder_id: str, kind: objects.Lease.Kind.ValueType = objects.Lease.KIND_VIP
+    ) -> tuple[objects.Lease, str]:
+        """A lease and the virtual address of a service or an import. Raises Refused (EXHAUSTED)."""
         pool = ipaddress.ip_network(self._settings().vip_pool)
-        found = self._address(pool, 1, "vip", objects.Lease.KIND_VIP, service_id)
+        found = self._address(pool, 1, "vip", kind, holder_id)
         if found is None:
             raise Refused(
                 f"no virtual address is left for another service: all of {pool} are taken; remove services that "
@@ -155,7 +157,7 @@ class LeasePool:
 
     def _ordinal(self, what: str, kind: objects.Lease.Kind.ValueType, holder_id: str) -> tuple[objects.Lease, int]:
         if what not in self._last_ordinals:
-            numbers = (int(lease.meta.name.rpartition("/")[2]) for lease in self._leases.by("kind", kind))
+            numbers = (int(name.rpartition("/")[2]) for name in self._leases.ids_by("kind", kind))
             self._last_ordinals[what] = max(numbers, default=0)
         last = self._last_ordinals[what]
         for step in range(ORDINAL_MAX):
@@ -170,7 +172,7 @@ class LeasePool:
         self, kind: objects.Lease.Kind.ValueType, holder_id: str, base: int, size: int, count: int
     ) -> Iterator[int]:
         """Indexes of blocks: first those after the highest that is taken, then the others."""
-        names = [lease.meta.name for lease in self._leases.by("kind", kind)]
+        names = self._leases.ids_by("kind", kind)
         names += [name for name in self._given if name.startswith("block/")]
         highest = max((socket.inet_aton(name.split("/")[1]) for name in names), default=b"")
         last = max(int.from_bytes(highest) - base, 0) // size

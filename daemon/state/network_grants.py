@@ -8,8 +8,18 @@ from itertools import chain
 
 from daemon.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
-from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, PROBE_PORT, WEB_PAGE_PORT, Encryption
+from net.model import (
+    COUNTER_PORT,
+    CROSSING_PORT,
+    GATEWAY_PORT,
+    MESH_IN_PORT,
+    MESH_OUT_PORT,
+    PROBE_PORT,
+    WEB_PAGE_PORT,
+    Encryption,
+)
 from proto import objects_pb2 as objects
+from proto.rules.paths import SITE_PORT, is_stretched
 from raft.store import Store
 from raft.view import whole
 from spec.http.service import INGRESS_PORTS
@@ -49,12 +59,13 @@ class PortGrants:
 
 
 def _cluster_ports(store: Store) -> set[tuple[str, int]]:
-    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT}, {PROBE_PORT}
+    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT, CROSSING_PORT, GATEWAY_PORT}, {PROBE_PORT}
     for node in store.table(objects.Node):
         tcp |= {node.api_port, node.raft_port, node.join_port, node.description.metrics_port.number}
     for cluster in store.table(objects.Cluster):
         wireguard = cluster.network.wireguard_port or Encryption().port
         udp |= {cluster.network.vxlan_port, wireguard, wireguard + 1}
+        udp |= {SITE_PORT} if is_stretched(cluster) else set()
     return {("tcp", number) for number in tcp} | {("udp", number) for number in udp}
 
 

@@ -82,6 +82,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "GetCaller CheckAccess"),
         **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", Runs.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
+        **_reads(Verb.VIEW, Scope.OWN, "ListRegions", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
         # Viewers
         **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
@@ -108,11 +110,16 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.MANAGE, Scope.TENANT, "RemoveImage PruneImages UpdateRegistry RemoveRegistry"),
         **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
         **_changes(Verb.MANAGE, Scope.TENANT, "TestWebhooks"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "BackUpVolume RestoreVolume"),
+        **_reads(Verb.MANAGE, Scope.TENANT, "ListBackups WaitBackup"),
         # Admins
+        **_reads(Verb.ADMIN, Scope.CLUSTER, "ListBackupTargets VerifyBackups"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "SetBackupTarget RemoveBackupTarget BackUpCluster"),
         **_reads(Verb.ADMIN, Scope.TENANT, "ListAudit", Runs.CURRENT_VOTER),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts ListProviders ListTokens GetRotation GetAuditRetention"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "CreateBackup ReadMaintenanceLog"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RevokeAccount RecordAdmin"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetProvider RemoveProvider CreateRule RemoveRule"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation RotateRouteCa UpdateEncryption SetAuditRetention"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),
@@ -134,6 +141,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
         **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
+        **_each(VOTERS, "RunBackupJob CheckBackupTarget", changes=False),
         **_each(VOTERS, "ReadEvents ReadHostRoutes", changes=False),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),

@@ -136,7 +136,7 @@ services:
         local_first: true
         weights: [{constraint: node.labels.size == big, weight: 3}]
       policy:
-        ingress: [{from: [{service: proxy}, {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}], ports: [80]}]
+        ingress: [{from: [{service: proxy}, {region: us}, {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}], ports: [80]}]
         egress: [{to: [{app: bank, labels: {role: api}}], ports: [443, 53/udp]}]
         dry_run: true
       rollout:
@@ -145,6 +145,7 @@ services:
         check: {port: 9090, path: /metrics, name: errors, labels: {code: "500"}, per_second: true, of: requests, max: 1%}
       disruption_budget: {max_unavailable: 25%}
       metrics: {port: 9090, path: /internal/metrics, tls: true}
+      export: {ports: [80], regions: [us], failover: false}
 
   cache:
     image: redis:7
@@ -258,7 +259,14 @@ services:
   routed:
     image: shop-api
     networks: {default: null}
+    volumes: ["saved:/saved"]
     x-fairway:
+      backup:
+        volume: saved
+        before: {command: [sync], user: root, working_dir: /, environment: {A: b}, privileged: false}
+        after: "true"
+        dump: [cat, /etc/hosts]
+        load: wc -c
       alerts:
         rules:
           - {name: busy, cpu: 150%, for: 10m}
@@ -352,6 +360,13 @@ volumes:
   copied:
     driver: image
     x-fairway: {size: 1g, filesystem: xfs, pool: fast, class: [ssd], copies: 1, interval: 30s, lease: 20s, owner: "9:9"}
+  saved:
+    x-fairway:
+      backup:
+        to: offsite
+        schedule: "0 3 * * *"
+        time_zone: Europe/Berlin
+        keep: {last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6}
   cloud: {driver: csi, driver_opts: {tier: fast}, x-fairway: {plugin: disks.example.com, size: 10g}}
 secrets:
   key: {environment: KEY}

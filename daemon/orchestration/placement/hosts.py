@@ -135,6 +135,16 @@ class Hosts:
 
         return self._table.once(constraint, make)
 
+    def without(self, image: objects.Image) -> Numbers | None:
+        """By host: 1 where it lacks the image; None where no host is known to have it, or all are. Never alter it."""
+
+        def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
+            absent = np.ones(self.count, dtype=np.int64)
+            absent[[self.index[each] for each in image.node_ids if each in self.index]] = 0
+            return image, absent if 0 < absent.sum() < self.count else None
+
+        return self._table.once(("image", id(image)), make)[1] if image.node_ids else None
+
     def groups(self, keys: tuple[str, ...]) -> tuple[Numbers, int]:
         """Hosts with the same values of all `keys` (of constraints) have the same number; and how many there are."""
         column, values = self.column(keys, lambda node: tuple(values_of(key, node) for key in keys))
@@ -199,6 +209,22 @@ class ServiceTasks:
         rows.append(host)
         for keys, counts in self._by_group.items():
             counts[self._hosts.groups(keys)[0][host]] += 1
+
+    def add_all(self, places: Sequence[tuple[int, int]]) -> None:
+        """As `add` for each slot and host, and far quicker."""
+        if not places:
+            return
+        hosts, of_new_slots = [host for _, host in places], []
+        for slot, host in places:
+            rows = self._hosts_of_slot.setdefault(slot, [])
+            if host not in rows:
+                of_new_slots.append(host)
+            rows.append(host)
+        self.log += hosts
+        np.add.at(self.by_host, hosts, 1)
+        np.add.at(self.slots_by_host, of_new_slots, 1)
+        for keys, counts in self._by_group.items():
+            np.add.at(counts, self._hosts.groups(keys)[0][hosts], 1)
 
     def move(self, slot: int, source: int, target: int) -> None:
         """A task of that slot is on another host from now on."""

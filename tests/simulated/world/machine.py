@@ -18,13 +18,18 @@ from daemon.rpc.peers import Peers
 from daemon.upgrade.versions import Versions
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
+from proto.data_backups_pb2 import BackupAccess
 from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.containerd.runtime import SimulatedRuntime
+from tests.simulated.world.discovery import SimulatedDiscovery
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
+from tests.simulated.world.proxy import SimulatedProxy
+from tests.simulated.world.restic import FakeRepository
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.sites import SimulatedSiteTunnel
 from tests.simulated.world.web import SimulatedWeb
 from tests.simulated.world.wires import DaemonWires, DirectPortal
 
@@ -51,12 +56,14 @@ class SimulatedMachine:
     def network(self, on_note: OnNote | None) -> SimulatedNetwork:
         return SimulatedNetwork(self._host, self._process, on_note)
 
+    def site_tunnel(self) -> SimulatedSiteTunnel:
+        return SimulatedSiteTunnel(self._host)
+
     def floating_addresses(self) -> SimulatedFloatingAddresses:
         return SimulatedFloatingAddresses(self._host)
 
-    def proxy(self, settings: ProxySettings) -> NoReturn:
-        self._host.simulation.fail("routes and the mesh need Envoy, which is not simulated")
-        raise NotImplementedError("Envoy is not simulated")
+    def proxy(self, settings: ProxySettings) -> SimulatedProxy:
+        return self._host.proxy.open(settings)
 
     async def serve_page(self, _orders: object) -> NoReturn:
         self._host.simulation.fail("the web page needs Envoy, which is not simulated")
@@ -64,6 +71,9 @@ class SimulatedMachine:
 
     def programs(self) -> SimulatedPrograms:
         return SimulatedPrograms(self._host)
+
+    async def run_hook(self, _hook: str, *rest: Any) -> str:
+        return await self._host.links.provider.run(self._host.name, *rest)
 
     def versions(self) -> Versions:
         return Versions(self._host.folder / "versions")
@@ -82,6 +92,10 @@ class SimulatedMachine:
     def disks(self, holds: FakeHolds, reports: Reports) -> FakePools:
         return FakePools(self._host.disks, holds, reports)
 
+    def repository(self, access: BackupAccess) -> FakeRepository:
+        stored = self._host.links.repositories[access.repository]
+        return FakeRepository(stored, access, lambda: self.clock.unix_ns() // 1_000_000)
+
     def renewal_thread(self) -> FakeRenewalThread:
         return FakeRenewalThread(self._host.simulation, self._process)
 
@@ -94,6 +108,9 @@ class SimulatedMachine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return self._wires.peers(tls)
+
+    def discovery(self) -> SimulatedDiscovery:
+        return SimulatedDiscovery(self._host)
 
     def web(self) -> SimulatedWeb:
         return self._host.links.web
