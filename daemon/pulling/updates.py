@@ -9,7 +9,7 @@ import trio
 
 from daemon.context import VoterContext
 from daemon.errors import Refused
-from daemon.leader.loops import Loop, any_of, changes_to
+from daemon.leader.loops import Loop, changes_to
 from daemon.pulling.allowed_registries import check_origin, repository_of
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.versions_plan import newer_tags
@@ -62,8 +62,7 @@ class ImageUpdates:
         self.of_services: dict[str, ImageUpdate] = {}
 
     def loop(self) -> Loop:
-        needed = any_of(objects.Service, _wants_alert)
-        return Loop("image updates", LOOK_S, self._work, wakes=changes_to("services"), settle_s=5, needed=needed)
+        return Loop("image updates", LOOK_S, self._work, wakes=changes_to("services"), settle_s=5)
 
     async def check(self, services: Iterable[objects.Service], limited: bool) -> list[ImageUpdate]:
         """One result for each image. `limited`: the caller is not an admin."""

@@ -46,7 +46,7 @@ class ControlImageUpdates:
     def __init__(self, updates: ImageUpdates) -> None:
         self._updates = updates
 
-    async def check_images(self, request: CheckImagesRequest, send: Send, call: Call) -> None:
+    async def check_images(self, request: CheckImagesRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
         services = [
             each for each in store.table(objects.Service) if request.app in ("", each.app) and not each.removing
