@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -63,6 +64,7 @@ def measure(_sides: Sequence[str]) -> Report:
                     output_of([*bare, "init"], "restic init")
                 first[name].append(FILES * FILE_BYTES / 1e6 / _seconds(backup))
                 again[name].append(_seconds(backup))
+                print(f"{name}: {first[name][-1]:.0f} MB/s", file=sys.stderr, flush=True)
     ratio = quotient(first["fairway"], first["restic"])
     rate = ("Fairway's rate / restic's", ratio, f"at least {RATIO_MIN}", ratio is not None and ratio >= RATIO_MIN)
     delay = ("Fairway's time / restic's", quotient(again["fairway"], again["restic"]))
