@@ -16,7 +16,7 @@ from bench.table import Report, Row, quotient
 from lab.images import base_root
 
 RUNS = 3
-FILES, FILE_BYTES = 2000, 1 << 20
+FILES, FILE_BYTES = 800, 1 << 20
 RATIO_MIN = 0.9
 PASSWORD = "the password of a benchmark"
 
@@ -35,7 +35,7 @@ def _seconds(run: Callable[[], object]) -> float:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Needs 2 GB on the disk of the lab, and as much in the temporary folder."""
+    """Needs 1 GB on the disk of the lab, and as much in the temporary folder."""
     first: dict[str, list[float]] = {"fairway": [], "restic": []}
     again: dict[str, list[float]] = {"fairway": [], "restic": []}
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder, FairwaySide(base_root()) as side:
