@@ -49,5 +49,5 @@ def measure(parts: Sequence[Part] = PARTS) -> Report:
         rows = rows or [Row("no result", "", [], "", [], "", None, "all of its bars")]
         report.rows += [replace(row, what=f"{part.name}: {row.what}") for row in rows]
         print(f"{part.name} took {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
-    report.notes.append("`./run bench NAME` has more rows and peers. docs/performance.md explains what is missed.")
+    report.notes.append("`./run bench NAME` has more rows and peers. docs/development/performance.md explains misses.")
     return report
