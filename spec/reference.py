@@ -32,7 +32,9 @@ from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
 from spec.table import Field, Table
 from spec.tenants import QUOTA, TENANT
+from spec.volumes.backups import POLICY
 from spec.volumes.mounts import MOUNTS
+from spec.volumes.storage import DRIVERS, STORAGE
 
 MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
@@ -57,6 +59,7 @@ def parts() -> dict[str, list[str]]:
         "options of a schedule": _options(runs.CALENDAR),
         "options of a tenant": _options(TENANT),
         "options of a quota": _options(QUOTA),
+        "options of a volume": _volume_options(),
         "methods": _methods(),
         "keys": _keys(),
         "keys of http": _described((field.key, field) for field in TABLE.fields),
@@ -82,6 +85,18 @@ def _options(form: Table) -> list[str]:
     """Of the command that creates an object."""
     rows = [f"| `--{field.key}` | {field.about} |" for field in form.fields if field.key != "name"]
     return ["| option | description |", "| --- | --- |", *rows]
+
+
+def _volume_options() -> list[str]:
+    rows = ["| option | drivers | description |", "| --- | --- | --- |"]
+    for field in STORAGE.fields:
+        drivers = [
+            f"`{name}`{' (required)' if field.key in kind.needs else ''}"
+            for name, kind in DRIVERS.items()
+            if field.key in kind.takes + kind.needs
+        ]
+        rows.append(f"| `{field.key}` | {', '.join(drivers)} | {field.about} |")
+    return [*rows, *(f"| `backup.{field.key}` | | {field.about} |" for field in POLICY.fields)]
 
 
 def _described(rows: Iterable[tuple[str, Field]]) -> list[str]:

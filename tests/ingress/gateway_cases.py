@@ -1,4 +1,4 @@
-"""Cases under the names that the Gateway API's conformance suite has; docs/gateway-api.md says how they differ."""
+"""Cases named as in the Gateway API's conformance suite; docs/development/gateway-api.md says how they differ."""
 
 from __future__ import annotations
 

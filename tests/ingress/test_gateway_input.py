@@ -69,7 +69,7 @@ def test_it_is_refused_with_file_and_line(tmp_path, case):
 
 
 def test_the_docs_claim_exactly_the_cases_that_are_tested():
-    page = (Path(__file__).parents[2] / "docs/gateway-api.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/development/gateway-api.md").read_text()
     results = dict(re.findall(r"(?m)^\| `(\w+)` \| (passed|adapted)", page))
     assert results.keys() == OBJECTS.keys() | REFUSED.keys()
     assert {results[each] for each in REFUSED} == {"adapted"}
