@@ -75,7 +75,7 @@ def verify(options: argparse.Namespace) -> int:
             raise CommandFailed(asked, f"the file is whole, but {error}") from error
         except backup_file.BackupBroken as error:
             raise CommandFailed(asked, str(error)) from error
-    _print_contents(options, path, contents, "Whole and undamaged:")
+    _print_contents(options, path, contents, "Verified:")
     return EXIT_OK
 
 
