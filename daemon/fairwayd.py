@@ -12,6 +12,7 @@ from typing import Any, TextIO
 
 import trio
 
+from daemon.agent.cut_off import sealed_copies
 from daemon.assembly.parts import Parts
 from daemon.cluster_host import ClusterHost, Running
 from daemon.config.sections import Config
@@ -234,6 +235,7 @@ class Fairwayd:
         self.earlier.note_left(identity.membership.cluster_name)
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
+        sealed_copies.remove_all(self._config.host.state_folder)
         for name in saved_view.FILES:
             (self._config.host.state_folder / name).unlink(missing_ok=True)
         if self._config.host.state_folder.exists():

@@ -197,12 +197,33 @@ Global___ExamineRequest: _TypeAlias = ExamineRequest  # noqa: Y015
 class ExamineReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class VoterRoundTripsMsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     FINDINGS_FIELD_NUMBER: _builtins.int
     CHECKS_FIELD_NUMBER: _builtins.int
     CLOCK_UNIX_MS_FIELD_NUMBER: _builtins.int
     FAIRWAY_VERSION_FIELD_NUMBER: _builtins.int
     CONTAINERD_VERSION_FIELD_NUMBER: _builtins.int
     KERNEL_FIELD_NUMBER: _builtins.int
+    VOTER_ROUND_TRIPS_MS_FIELD_NUMBER: _builtins.int
     clock_unix_ms: _builtins.int
     """its clock as it answered"""
     fairway_version: _builtins.str
@@ -214,6 +235,10 @@ class ExamineReply(_message.Message):
 
     @_builtins.property
     def checks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def voter_round_trips_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """measured by a voter, to the others that answer; by node id"""
+
     def __init__(
         self,
         *,
@@ -223,10 +248,11 @@ class ExamineReply(_message.Message):
         fairway_version: _builtins.str = ...,
         containerd_version: _builtins.str = ...,
         kernel: _builtins.str = ...,
+        voter_round_trips_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "clock_unix_ms", b"clock_unix_ms", "containerd_version", b"containerd_version", "fairway_version", b"fairway_version", "findings", b"findings", "kernel", b"kernel"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "clock_unix_ms", b"clock_unix_ms", "containerd_version", b"containerd_version", "fairway_version", b"fairway_version", "findings", b"findings", "kernel", b"kernel", "voter_round_trips_ms", b"voter_round_trips_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

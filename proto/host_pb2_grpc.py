@@ -21,6 +21,7 @@ from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
+from proto import zones_pb2 as proto_dot_zones__pb2
 
 GRPC_GENERATED_VERSION = '1.86.0'
 GRPC_VERSION = grpc.__version__
@@ -250,6 +251,11 @@ class HostStub:
                 '/fairway.v1.Host/ReadTaskFiles',
                 request_serializer=proto_dot_host__pb2.ReadTaskFilesRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.ReadTaskFilesReply.FromString,
+                _registered_method=True)
+        self.ListReadyTasks = channel.unary_unary(
+                '/fairway.v1.Host/ListReadyTasks',
+                request_serializer=proto_dot_zones__pb2.ListReadyTasksRequest.SerializeToString,
+                response_deserializer=proto_dot_zones__pb2.ListReadyTasksReply.FromString,
                 _registered_method=True)
         self.ReadProxySecrets = channel.unary_unary(
                 '/fairway.v1.Host/ReadProxySecrets',
@@ -556,6 +562,13 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListReadyTasks(self, request, context):
+        """Hosts without a leader ask each other which of their tasks may get traffic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadProxySecrets(self, request, context):
         """Keys and files that the caller's proxy needs, in the clear. Answered by voters.
         """
@@ -798,6 +811,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReadTaskFiles,
                     request_deserializer=proto_dot_host__pb2.ReadTaskFilesRequest.FromString,
                     response_serializer=proto_dot_host__pb2.ReadTaskFilesReply.SerializeToString,
+            ),
+            'ListReadyTasks': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReadyTasks,
+                    request_deserializer=proto_dot_zones__pb2.ListReadyTasksRequest.FromString,
+                    response_serializer=proto_dot_zones__pb2.ListReadyTasksReply.SerializeToString,
             ),
             'ReadProxySecrets': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadProxySecrets,
@@ -1910,6 +1928,33 @@ class Host:
             '/fairway.v1.Host/ReadTaskFiles',
             proto_dot_host__pb2.ReadTaskFilesRequest.SerializeToString,
             proto_dot_host__pb2.ReadTaskFilesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReadyTasks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ListReadyTasks',
+            proto_dot_zones__pb2.ListReadyTasksRequest.SerializeToString,
+            proto_dot_zones__pb2.ListReadyTasksReply.FromString,
             options,
             channel_credentials,
             insecure,

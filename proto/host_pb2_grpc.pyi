@@ -25,6 +25,7 @@ from proto import rotation_pb2 as _rotation_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import storage_pb2 as _storage_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
+from proto import zones_pb2 as _zones_pb2
 from proto.garbage_pb2 import CollectGarbageReply as CollectGarbageReply
 from proto.garbage_pb2 import CollectGarbageRequest as CollectGarbageRequest
 from proto.garbage_pb2 import CollectedGarbage as CollectedGarbage
@@ -161,6 +162,8 @@ class HostStub:
     """The callee's metrics."""
     ReadTaskFiles: _grpc.UnaryUnaryMultiCallable[_host_pb2.ReadTaskFilesRequest, _host_pb2.ReadTaskFilesReply]
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+    ListReadyTasks: _grpc.UnaryUnaryMultiCallable[_zones_pb2.ListReadyTasksRequest, _zones_pb2.ListReadyTasksReply]
+    """Hosts without a leader ask each other which of their tasks may get traffic."""
     ReadProxySecrets: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadProxySecretsRequest, _http_pb2.ReadProxySecretsReply]
     """Keys and files that the caller's proxy needs, in the clear. Answered by voters."""
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
@@ -247,6 +250,8 @@ class HostAsyncStub(HostStub):
     """The callee's metrics."""
     ReadTaskFiles: _aio.UnaryUnaryMultiCallable[_host_pb2.ReadTaskFilesRequest, _host_pb2.ReadTaskFilesReply]  # type: ignore[assignment]
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+    ListReadyTasks: _aio.UnaryUnaryMultiCallable[_zones_pb2.ListReadyTasksRequest, _zones_pb2.ListReadyTasksReply]  # type: ignore[assignment]
+    """Hosts without a leader ask each other which of their tasks may get traffic."""
     ReadProxySecrets: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadProxySecretsRequest, _http_pb2.ReadProxySecretsReply]  # type: ignore[assignment]
     """Keys and files that the caller's proxy needs, in the clear. Answered by voters."""
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
@@ -570,6 +575,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.ReadTaskFilesReply, _abc.Awaitable[_host_pb2.ReadTaskFilesReply]]:
         """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+
+    @_abc_1.abstractmethod
+    def ListReadyTasks(
+        self,
+        request: _zones_pb2.ListReadyTasksRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_zones_pb2.ListReadyTasksReply, _abc.Awaitable[_zones_pb2.ListReadyTasksReply]]:
+        """Hosts without a leader ask each other which of their tasks may get traffic."""
 
     @_abc_1.abstractmethod
     def ReadProxySecrets(

@@ -31,6 +31,7 @@ from proto import registries_pb2 as _registries_pb2
 from proto import rollouts_pb2 as _rollouts_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import storage_pb2 as _storage_pb2
+from proto import zones_pb2 as _zones_pb2
 from proto.autoscale_pb2 import Autoscale as Autoscale
 from proto.autoscale_pb2 import Autoscaling as Autoscaling
 from proto.autoscale_pb2 import LoadMeasured as LoadMeasured
@@ -190,6 +191,12 @@ from proto.shipped_pb2 import ShippedFiles as ShippedFiles
 from proto.shipped_pb2 import ShippedTree as ShippedTree
 from proto.shipped_pb2 import VolumeDifferences as VolumeDifferences
 from proto.shipped_pb2 import VolumeUpdate as VolumeUpdate
+from proto.zones_pb2 import ListReadyTasksReply as ListReadyTasksReply
+from proto.zones_pb2 import ListReadyTasksRequest as ListReadyTasksRequest
+from proto.zones_pb2 import ON_DISCONNECT_KEEP as ON_DISCONNECT_KEEP
+from proto.zones_pb2 import ON_DISCONNECT_REPLACE as ON_DISCONNECT_REPLACE
+from proto.zones_pb2 import OnDisconnect as OnDisconnect
+from proto.zones_pb2 import ZoneReplicas as ZoneReplicas
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -1521,6 +1528,8 @@ class ServiceSpec(_message.Message):
     EXPORT_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
     ALERTS_FIELD_NUMBER: _builtins.int
+    ON_DISCONNECT_FIELD_NUMBER: _builtins.int
+    ZONES_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
     endpoint_mode: Global___EndpointMode.ValueType
     kind: Global___ServiceKind.ValueType
@@ -1531,6 +1540,7 @@ class ServiceSpec(_message.Message):
     """70 and above need feature level 3.
     a further name of its one task
     """
+    on_disconnect: _zones_pb2.OnDisconnect.ValueType
     @_builtins.property
     def container(self) -> Global___ContainerSpec: ...
     @_builtins.property
@@ -1623,6 +1633,10 @@ class ServiceSpec(_message.Message):
     def alerts(self) -> _alerts_pb2.AlertSettings:
         """needs feature level 7"""
 
+    @_builtins.property
+    def zones(self) -> _zones_pb2.ZoneReplicas:
+        """absent: its tasks may be in any zone; in tasks: see `Task.zone`"""
+
     def __init__(
         self,
         *,
@@ -1660,10 +1674,12 @@ class ServiceSpec(_message.Message):
         export: _exports_pb2.ExportSpec | None = ...,
         http: _http_pb2.Http | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
+        on_disconnect: _zones_pb2.OnDisconnect.ValueType = ...,
+        zones: _zones_pb2.ZoneReplicas | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "export", b"export", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "export", b"export", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update", "zones", b"zones"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "export", b"export", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "export", b"export", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "on_disconnect", b"on_disconnect", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update", "zones", b"zones"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2062,7 +2078,7 @@ Global___Volume: _TypeAlias = Volume  # noqa: Y015
 
 @_typing.final
 class Task(_message.Message):
-    """one run of one container; never restarted in place"""
+    """one run of one container; only a host without a leader restarts one"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2094,6 +2110,7 @@ class Task(_message.Message):
     ABSENCE_FIELD_NUMBER: _builtins.int
     ORDER_UNIX_MS_FIELD_NUMBER: _builtins.int
     PERMISSION_SCOPE_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     service_id: _builtins.str
     service: _builtins.str
@@ -2130,6 +2147,8 @@ class Task(_message.Message):
     """sorts it after older tasks of its service where the clock has gone back; else 0"""
     permission_scope: _permissions_pb2.PermissionScope.ValueType
     """set with its host; needs feature level 6"""
+    zone: _builtins.str
+    """where its slot belongs, of a service with replicas for each zone"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: SERVICE.SLOT"""
@@ -2189,10 +2208,11 @@ class Task(_message.Message):
         absence: Global___Absence | None = ...,
         order_unix_ms: _builtins.int = ...,
         permission_scope: _permissions_pb2.PermissionScope.ValueType = ...,
+        zone: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2211,6 +2231,7 @@ class Absence(_message.Message):
     REACHABLE_FIELD_NUMBER: _builtins.int
     RELIEVED_FIELD_NUMBER: _builtins.int
     REPORTED_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     resumable: _builtins.bool
     """nothing has taken its place: its host is not told to stop it"""
     was_ready: _builtins.bool
@@ -2218,6 +2239,8 @@ class Absence(_message.Message):
     """its host answers and only fairwayd does not: it stays an endpoint"""
     relieved: _builtins.bool
     """other tasks of its service are ready, so it gets no new connections"""
+    kept: _builtins.bool
+    """by `on_disconnect: keep`: its slot gets no other task"""
     @_builtins.property
     def reported(self) -> Global___TaskStatus:
         """by its host since it is back"""
@@ -2230,10 +2253,11 @@ class Absence(_message.Message):
         reachable: _builtins.bool = ...,
         relieved: _builtins.bool = ...,
         reported: Global___TaskStatus | None = ...,
+        kept: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reachable", b"reachable", "relieved", b"relieved", "reported", b"reported", "resumable", b"resumable", "was_ready", b"was_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "reachable", b"reachable", "relieved", b"relieved", "reported", b"reported", "resumable", b"resumable", "was_ready", b"was_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2258,6 +2282,7 @@ class TaskStatus(_message.Message):
     FENCED_VOLUME_ID_FIELD_NUMBER: _builtins.int
     KEEPS_DATA_FIELD_NUMBER: _builtins.int
     HINDRANCES_FIELD_NUMBER: _builtins.int
+    HOST_RESTARTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2277,6 +2302,8 @@ class TaskStatus(_message.Message):
     """the fence killed it, because the lease of this volume ran out; `message` says why"""
     keeps_data: _builtins.bool
     """it has volumes without a name, by its spec or its image"""
+    host_restarts: _builtins.int
+    """how often its host has started it again by itself, without a leader"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: what keeps hosts from it, as far as planners act on it"""
@@ -2299,10 +2326,11 @@ class TaskStatus(_message.Message):
         fenced_volume_id: _builtins.str = ...,
         keeps_data: _builtins.bool = ...,
         hindrances: _abc.Iterable[Global___Hindrance.ValueType] | None = ...,
+        host_restarts: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "health", b"health", "hindrances", b"hindrances", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2326,6 +2354,8 @@ class Endpoint(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     HTTP_PORT_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
+    AWAY_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2343,6 +2373,10 @@ class Endpoint(_message.Message):
     """of its task, which may differ from the service's during a rollout"""
     hostname: _builtins.str
     """of its task, if its service sets one"""
+    kept: _builtins.bool
+    """its host restarts it, and it gets traffic whenever that host finds it ready"""
+    away: _builtins.bool
+    """not ready only because the leader has not heard of it from that host"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2362,10 +2396,12 @@ class Endpoint(_message.Message):
         generation: _builtins.int = ...,
         http_port: _builtins.int = ...,
         hostname: _builtins.str = ...,
+        kept: _builtins.bool = ...,
+        away: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -84,6 +84,10 @@ try:
 except AttributeError:
   proto_dot_devices__pb2 = proto_dot_objects__pb2.proto.devices_pb2
 try:
+  proto_dot_zones__pb2 = proto_dot_objects__pb2.proto_dot_zones__pb2
+except AttributeError:
+  proto_dot_zones__pb2 = proto_dot_objects__pb2.proto.zones_pb2
+try:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto_dot_shipped__pb2
 except AttributeError:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto.shipped_pb2

@@ -33,6 +33,7 @@ from spec.single_task import SINGLE_TASK
 from spec.table import Field, Table
 from spec.volumes.mounts import MOUNTS
 from spec.without_effect import WITHOUT_EFFECT
+from spec.zones import ZONES, settle_zones
 
 # Keys of the Compose Specification that Fairway does not support, and what to write instead.
 HINTS = {
@@ -59,6 +60,7 @@ SERVICE = Table(
     *LIFECYCLE,
     *KIND,
     *PLACEMENT,
+    *ZONES,
     *RESOURCES,
     *KERNEL,
     *DEVICES,
@@ -122,6 +124,7 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: At) -> None:
     _settle_kind(spec, said, deploy, at)
     settle_job(spec, said, at)
     settle_replicas(spec, "scale" in said or "replicas" in deploy, at)
+    settle_zones(spec, "scale" in said or "replicas" in deploy)
     _settle_quota(spec, said, at)
     _settle_swap(spec, said, at)
     for name in _ONLY_WHERE_SET:

@@ -58,8 +58,9 @@ def deploy_progress(reply: control_pb2.ListTasksReply, changed: Container[str] =
     services = sorted(reply.services, key=lambda service: service.meta.name)
     lines = []
     for each in services:
-        line = _service_line(each, by_service.get(each.meta.id, []))
-        if each.HasField("rollout") and not each.removing:
+        tasks = by_service.get(each.meta.id, [])
+        line, kept = _service_line(each, tasks), _kept_slots(each, tasks)
+        if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
             line = with_rollout(line, each, each.meta.name in changed)
         lines.append(line)
     return Progress(tuple(lines))
@@ -99,6 +100,8 @@ def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -
     slots = _slots(service, tasks)
     if not slots and service.spec.kind == objects_pb2.SERVICE_KIND_GLOBAL:
         return Line(service.meta.name, "going", "no task yet", ("no host that is up matches its constraints",))
+    if kept := _kept_slots(service, tasks):
+        slots = set(slots) - kept
     wanted = len(slots)
     newest: dict[int, objects_pb2.Task] = {}
     for task in tasks:
@@ -116,6 +119,8 @@ def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -
     text = f"{ready}/{wanted} {'completed' if marks['completed'] and not marks['ready'] else 'ready'}"
     if old:
         text += f", {words.plural(old, 'older task')} still running"
+    if kept:
+        text += f"; {len(kept)} more cut off, to follow on their return"
     if ready == wanted and not old:
         return Line(service.meta.name, "done", text)
     if marks["failed"]:
@@ -138,6 +143,13 @@ def _slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Colle
     if service.spec.kind == objects_pb2.SERVICE_KIND_GLOBAL:
         return {task.slot for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING}
     return range(1, service.spec.replicas + 1)
+
+
+def _kept_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
+    """Those that wait for a host that is down, and for which nobody else waits."""
+    wanted = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
+    kept = {task.slot for task in wanted if task.absence.kept and task.absence.resumable}
+    return kept and kept.intersection(_slots(service, tasks)) - {task.slot for task in wanted if not ended(task)}
 
 
 def _rank(task: objects_pb2.Task) -> tuple[bool, int, int, str]:

@@ -113,6 +113,7 @@ def _asker(service: objects.Service) -> Asker:
 def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
     spec = deepcopy(service.spec)
     spec.replicas = spec.restarted = 0
+    spec.ClearField("zones")
     return service.image_digest, spec
 
 

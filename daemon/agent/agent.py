@@ -14,6 +14,8 @@ from collections.abc import Callable, Collection, Sequence
 import trio
 
 from daemon.agent.condition_agent import ClockWatch
+from daemon.agent.cut_off.contact import Contact
+from daemon.agent.cut_off.restarts import Restarts
 from daemon.agent.debug_containers import LABEL_DEBUG
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.image_agent import ImageAgent
@@ -39,6 +41,7 @@ from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
 from runtime.runtime import Runtime
+from spec.zones import is_kept
 
 logger = logging.getLogger(__name__)
 
@@ -69,6 +72,7 @@ class Agent:
         address: Callable[[], str],
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
+        contact: Contact | None = None,
     ) -> None:
         self.removed_from_cluster = trio.Event()
         self.view = view
@@ -84,6 +88,8 @@ class Agent:
         self._address = address
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_ms_max = withdraw_wait_ms_max
+        self._contact = contact
+        self._restarts = Restarts(view, contact, now_unix_ms) if contact is not None else None
         self._host: TaskHost | None = None
         self._followers: Sequence[Callable[[], None]] = ()
         self._runners: dict[str, TaskRunner] = {}
@@ -147,6 +153,8 @@ class Agent:
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
         """See SessionHost."""
         self._floating.acknowledged(sent_s)
+        if self._contact is not None:
+            self._contact.acknowledged(sent_s)
         self._clock.answered(trio.current_time() - sent_s, leader_unix_ms, self._now_unix_ms())
 
     def removed(self) -> None:
@@ -170,6 +178,22 @@ class Agent:
     def _note_withdrawals(self) -> None:
         self._withdrawals_changed.set()
         self._withdrawals_changed = trio.Event()
+
+    # ---- what stands in for the leader asks ----------------------------------------------------------
+
+    def ready_tasks(self) -> list[str] | None:
+        """Ids of those that may get traffic; None before the containers were listed."""
+        if not self._containers_known:
+            return None
+        unclaimed = (task for task in self.view.tasks if task.status.ready and task.meta.id not in self._runners)
+        found = filter(None, (self._containers.get(task.meta.id) for task in unclaimed))
+        running = [container.id for container in found if container.state == "running"]
+        return running + [task_id for task_id, runner in self._runners.items() if runner.serves]
+
+    def endpoints_corrected(self) -> None:
+        self._network.changed()
+        for follower in self._followers:
+            follower()
 
     # ---- what operators ask --------------------------------------------------------------------------
 
@@ -291,6 +315,7 @@ class Agent:
             self._reported,
             self._now_unix_ms,
             self._withdraw_wait_ms_max,
+            self._restarts,
         )
         container = self._containers.get(task.meta.id)
         if (end := self._notes.end(task.meta.id)) is not None:
@@ -315,6 +340,8 @@ class Agent:
             self._notes.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
+        if is_kept(runner.task.spec):  # after a reboot, it must be known whether it had started or ended
+            self._unsaved.set()
 
     async def _follow_events(self) -> None:
         async for event in self._runtime.subscribe():

@@ -1,5 +1,5 @@
 """Gives tasks their secrets and configs: asked of a voter when the task starts, written to where its container finds
-them, and gone with it. What is secret is never anywhere but in this host's memory."""
+them, and gone with it. What is secret is only in this host's memory; a kept task also has an encrypted copy on disk."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 import grpc
 import trio
 
+from daemon.agent.cut_off.sealed_copies import SealedCopies
 from daemon.agent.session.connection import Leader
 from daemon.agent.task_runner import TaskFailure
 from daemon.errors import Kind, Refused
@@ -16,9 +17,10 @@ from daemon.host.view import HostView
 from daemon.rpc.peers import Peers
 from daemon.state.files import words_of
 from proto import objects_pb2 as objects
-from proto.host_pb2 import ReadTaskFilesReply, ReadTaskFilesRequest
+from proto.host_pb2 import FileContent, ReadTaskFilesReply, ReadTaskFilesRequest
 from proto.process.grpc_trio import call
 from runtime.model import BindMount
+from spec.zones import is_kept
 from storage.memory_files import MemoryFiles, write_file
 
 FETCH_S_MAX = 20.0
@@ -42,12 +44,14 @@ class FileAgent:
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
         own: OwnContents | None,
+        copies: SealedCopies | None = None,
     ) -> None:
         self._memory = memory
         self._view = view
         self._peers = peers
         self._voters = voters
         self._own = own
+        self._copies = copies
 
     async def prepare(self, task: objects.Task, folder: Path) -> tuple[BindMount, ...]:
         """The mounts of a task's files. Configs are written below `folder`. Raises TaskFailure, StorageFailure,
@@ -55,7 +59,7 @@ class FileAgent:
         wanted = task.spec.container.files
         if not wanted:
             return ()
-        contents = await self._contents(task)
+        contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
         self._sweep()
         mounts = []
         for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
@@ -70,12 +74,27 @@ class FileAgent:
     def remove(self, task_id: str) -> None:
         """Safe to repeat."""
         self._memory.remove(task_id)
+        if self._copies is not None:
+            self._copies.remove(task_id)
 
     def _sweep(self) -> None:
         """What a daemon left that ended between writing and the task's end, and did not hear of it again."""
         if self._view.complete:
-            for task_id in self._memory.owners() - {task.meta.id for task in self._view.tasks}:
-                self._memory.remove(task_id)
+            owners = self._memory.owners().union(self._copies.names() if self._copies is not None else ())
+            for task_id in owners - {task.meta.id for task in self._view.tasks}:
+                if "." not in task_id:  # else a copy that is being written
+                    self.remove(task_id)
+
+    async def _kept_contents(self, task: objects.Task) -> list[bytes]:
+        """The files of a task never change, so its copy is as good as a voter's answer."""
+        if self._copies is None:
+            return await self._contents(task)
+        if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:
+            return [file.content for file in ReadTaskFilesReply.FromString(saved).files]
+        contents = await self._contents(task)
+        copy = ReadTaskFilesReply(files=[FileContent(content=each) for each in contents])
+        await trio.to_thread.run_sync(self._copies.write, task.meta.id, copy.SerializeToString())
+        return contents
 
     async def _contents(self, task: objects.Task) -> list[bytes]:
         problem = "no voter is known"

@@ -12,6 +12,7 @@ class Step(enum.Enum):
     """What the host does next; each is safe to repeat."""
 
     START = "make image, volumes and network ready, create the container and start it"
+    RESTART = "a kept task has ended while no leader is there: remove its container, wait, and start it again"
     RECORD_VANISHED = "the container of a task that ran is not there: note the failure"
     RECORD_EXIT = "the container has ended: note how"
     WATCH = "it runs as it should: wait until something changes"
@@ -38,6 +39,7 @@ class Observation:
     cleaned: bool  # container, network and files are known to be removed
     withdrawn: bool  # no balancer sends new connections any more, or the wait for that is over
     failing: bool  # it must end here: its health check failed
+    restarting: bool = False  # its host has decided to start it again
 
 
 ENDED = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
@@ -49,6 +51,8 @@ def next_step(
 ) -> Step:
     """`desired` and `state` as in proto Task; a task that the cluster no longer knows is desired STOPPED."""
     wanted = desired == objects.DESIRED_STATE_RUNNING and not observed.failing
+    if wanted and observed.restarting:
+        return Step.RESTART
     if observed.container is Container.RUNNING:
         if wanted and state not in ENDED:
             return Step.WATCH

@@ -411,11 +411,19 @@ class ContainerHost:
         """See TaskHost."""
         return await self._shipped.changed(task)
 
-    async def clean_up(self, task: objects.Task) -> None:
+    async def reset(self, task: objects.Task) -> None:
         """See TaskHost."""
+        await self._remove_container(task)
+        self._folders.remove(task.meta.id)
+
+    async def _remove_container(self, task: objects.Task) -> None:
         await self._runtime.delete(task.meta.id)
         await self._init_tasks.remove(task)
         await self._network.delete_task_network(task.meta.id)
+
+    async def clean_up(self, task: objects.Task) -> None:
+        """See TaskHost."""
+        await self._remove_container(task)
         if task.spec.kind in (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB):
             await self._volumes.remove_anonymous(task.meta.id)
         else:

@@ -1,7 +1,7 @@
 """Carries one task of this host from assignment to removal: observe, plan (`step_plan`), apply, repeat.
 
-A runner never restarts its container: a task that ends has ended, and the leader decides about another. It
-can be started at any point of a task's life, as it is after a restart of the daemon.
+A task that ends has ended, and the leader decides about another; only a kept task is restarted, and only while no
+leader answers. A runner can be started at any point of a task's life, as it is after a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ from typing import Protocol
 
 import trio
 
+from daemon.agent.cut_off.restarts import Restarts
 from daemon.agent.start_progress import StartProgress
 from daemon.agent.step_plan import ENDED, Container, Observation, Step, next_step
 from daemon.agent.task_volumes import FenceKill
+from daemon.state.tasks import Restart
 from proto import objects_pb2 as objects
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
+from spec.zones import is_kept
 
 logger = logging.getLogger(__name__)
 
@@ -79,6 +82,9 @@ class TaskHost(Protocol):
     async def clean_up(self, task: objects.Task) -> None:
         """Removes container, network and files; what is not there is fine."""
 
+    async def reset(self, task: objects.Task) -> None:
+        """Removes container and network for another start. Data and secrets stay."""
+
     def linger_s(self, task: objects.Task) -> float:
         """For how long a connection that was balanced before the withdrawal may still be on its way to the task."""
 
@@ -102,6 +108,7 @@ class TaskRunner:
         reported: Callable[[TaskRunner], None],
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
+        restarts: Restarts | None = None,
     ) -> None:
         self.task = task
         self.status = objects.TaskStatus()
@@ -120,6 +127,9 @@ class TaskRunner:
         self._failing = ""
         self._ended_by_operator = False
         self._grace_ms = 0
+        self._restarts = restarts if is_kept(task.spec) else None
+        self._restart: Restart | None = None  # that is due
+        self._attempt = task.attempt
         self._withdrawn = False
         # This host's own balancer, for one, may send to it still: what the status says of it is news to it as well.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
@@ -142,6 +152,16 @@ class TaskRunner:
         doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
         if (lost or doubted) and self._container is Container.RUNNING:
             self._reported(self)
+
+    @property
+    def serves(self) -> bool:
+        return self.status.ready and self._container is Container.RUNNING
+
+    @property
+    def _may_restart(self) -> bool:
+        """Its state then stays RUNNING until it has ended for good: the leader takes no step backwards."""
+        wanted = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
+        return self._restarts is not None and wanted
 
     def end_for_operator(self, grace_ms: int) -> bool:
         """The task is to end, as if by itself; False where it does not run. `grace_ms` 0: as its service says."""
@@ -179,10 +199,10 @@ class TaskRunner:
                 back_off_s = BACK_OFF_S_MIN
             except Exception as error:
                 logger.warning("task %s: %s: %s", self.task.meta.name, step.value, _innermost(error))
-                if step is Step.START:
+                if step is Step.START or (step is Step.RESTART and self._restart is None):
                     self.status.exit_code = error.exit_code if isinstance(error, TaskFailure) else 0
                     self.status.keeps_data = self._host.keeps_data(self.task)
-                    self._end(objects.TASK_STATE_FAILED, f"{error}")
+                    await self._end_or_restart(objects.TASK_STATE_FAILED, f"{error}", ran=False)
                     continue
                 with trio.move_on_after(back_off_s):
                     await self._wake.wait()
@@ -200,13 +220,17 @@ class TaskRunner:
             cleaned=self._cleaned,
             withdrawn=self._withdrawn or not self._was_ready,
             failing=bool(self._failing) or self._ended_by_operator,
+            restarting=self._restart is not None,
         )
         return next_step(self._desired, self.status.state, observed)
 
     async def _apply(self, step: Step) -> None:
         match step:
             case Step.START:
+                self._set(objects.TASK_STATE_PREPARING)
                 await self._start()
+            case Step.RESTART:
+                await self._start_again()
             case Step.WATCH:
                 await self._watch()
             case Step.AWAIT_WITHDRAWAL:
@@ -215,17 +239,50 @@ class TaskRunner:
                 await self._stop()
             case Step.RECORD_VANISHED:
                 self.status.end_unseen = True
-                self._end(objects.TASK_STATE_FAILED, "its container is gone: the host went down or lost it")
+                message = "its container is gone: the host went down or lost it"
+                await self._end_or_restart(objects.TASK_STATE_FAILED, message)
             case Step.RECORD_EXIT:
-                self._record_exit(await self._host.losses(self.task))
+                await self._end_or_restart(*self._outcome(await self._host.losses(self.task)))
             case Step.CLEAN_UP:
                 if self.status.state == objects.TASK_STATE_LOST:
                     self._note_fence_kill()
                 await self._host.clean_up(self.task)
                 self._container, self._observed, self._cleaned = Container.ABSENT, None, True
 
+    async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
+        if self._restarts is not None and self._may_restart:
+            end = objects.TaskStatus()
+            end.CopyFrom(self.status)
+            end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
+            self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
+            self._progress(message)
+            self._restart = await self._restarts.after(self.task, end, self._attempt)
+            if self._restart is not None:
+                logger.warning("task %s is restarted without a leader: %s", self.task.meta.name, message)
+                self._attempt, self._failing = self._restart.attempt, ""
+                self._progress(self._restart.message)
+                return
+            self.status.end_unseen = end.end_unseen
+        self._end(state, message)
+
+    async def _start_again(self) -> None:
+        assert self._restarts is not None and self._restart is not None
+        await self._host.reset(self.task)
+        self._container, self._observed = Container.ABSENT, None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_unwanted, nursery.cancel_scope)
+            await trio.sleep(max(self._restart.not_before_unix_ms - self._now_unix_ms(), 0) / 1000)
+            await self._restarts.wait_turn(self.task, self._progress)
+            nursery.cancel_scope.cancel()
+        if not self._may_restart:
+            return
+        self._container, self._restart, self._was_ready, self._withdrawn = Container.ABSENT, None, False, False
+        status = self.status
+        status.exit_code, status.out_of_memory, status.health = 0, False, NO_HEALTH
+        status.host_restarts += 1
+        await self._start()
+
     async def _start(self) -> None:
-        self._set(objects.TASK_STATE_PREPARING)
         failure: Exception | None = None
         pid, progress = 0, StartProgress(self._progress)
         with trio.CancelScope() as scope:
@@ -292,7 +349,7 @@ class TaskRunner:
     async def _await_withdrawal(self) -> None:
         if self.status.ready:
             self.status.ready = False
-            self._set(objects.TASK_STATE_STOPPING)
+            self._note_stopping()
         with trio.move_on_after(self._withdraw_wait_s_max) as waiting:
             while not self._host.withdrawn(self.task.meta.id):
                 await self._host.changed().wait()
@@ -312,8 +369,14 @@ class TaskRunner:
                 logger.debug("who is connected to task %s is not known: %s", self.task.meta.name, error)
         self._withdrawn = True
 
+    def _note_stopping(self) -> None:
+        if self._may_restart:
+            self._reported(self)
+        else:
+            self._set(objects.TASK_STATE_STOPPING)
+
     async def _stop(self) -> None:
-        self._set(objects.TASK_STATE_STOPPING)
+        self._note_stopping()
         task = self.task
         if self._grace_ms:
             task = objects.Task()
@@ -321,7 +384,7 @@ class TaskRunner:
             task.spec.container.stop_grace_ms = self._grace_ms
         self.observe(await self._host.stop(task))
 
-    def _record_exit(self, losses: str) -> None:
+    def _outcome(self, losses: str) -> tuple[objects.TaskState.ValueType, str]:
         code = self._observed.exit_code if self._observed else 0
         out_of_memory = bool(self._observed and self._observed.out_of_memory)
         self.status.exit_code = code
@@ -345,7 +408,7 @@ class TaskRunner:
             state, message = objects.TASK_STATE_EXITED, "exit code 0"
         else:
             state, message = objects.TASK_STATE_FAILED, f"exit code {code}"
-        self._end(state, "; ".join(filter(None, [message, losses])))
+        return state, "; ".join(filter(None, [message, losses]))
 
     def _end(self, state: objects.TaskState.ValueType, message: str) -> None:
         self.status.ready = False

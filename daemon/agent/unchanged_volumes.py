@@ -7,7 +7,9 @@ import logging
 
 from daemon.agent.reports import Reports
 from daemon.host.view import HostView
+from daemon.state.volumes import uses
 from proto.process import beat
+from spec.zones import is_kept
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
@@ -20,9 +22,9 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     """Until cancelled."""
     while True:
         try:
-            own = sorted(
-                volume.meta.id for volume in view.volumes if not volume.discard and not volume.HasField("claim")
-            )
+            kept = [task for task in view.tasks if is_kept(task.spec)]  # which go on writing on a host that is lost
+            plain = (volume for volume in view.volumes if not volume.discard and not volume.HasField("claim"))
+            own = sorted(volume.meta.id for volume in plain if not any(uses(task, volume) for task in kept))
             reports.volumes_unchanged(list(await volumes.unchanged(own)) if own else [])
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)

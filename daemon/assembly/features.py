@@ -14,6 +14,7 @@ from daemon.address_change import follow_own_address, tell_hosts
 from daemon.addresses.leading import AddressKeeper
 from daemon.agent import project_file_access
 from daemon.agent.condition_agent import ConditionAgent
+from daemon.agent.cut_off.neighbours import Neighbours
 from daemon.agent.debug_containers import DebugContainers
 from daemon.agent.description_agent import DescriptionAgent
 from daemon.agent.device_agent import DeviceAgent
@@ -295,6 +296,15 @@ def tasks(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[ControlTasks(), ControlTaskAccess()])
 
 
+def cut_off(parts: Parts) -> Iterator[Feature]:
+    agent, node_id, sockets = parts.agent, parts.identity.node_id, parts.machine.sockets
+    neighbours = Neighbours(
+        parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
+    )
+    parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
+    yield Feature(side_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
+
+
 def apps(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
         handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
@@ -452,6 +462,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     rotation,
     description,
     tasks,
+    cut_off,
     apps,
     networks,
     addresses,

@@ -10,6 +10,8 @@ import trio
 from daemon.access.revocation_memory import RevocationMemory
 from daemon.agent.agent import Agent
 from daemon.agent.attachments import Attachments
+from daemon.agent.cut_off import sealed_copies
+from daemon.agent.cut_off.contact import Contact
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, leader_of
@@ -42,6 +44,7 @@ from daemon.host.disk_space import Room
 from daemon.host.saved_view import SavedView
 from daemon.host.view import HostView
 from daemon.identity.identity import Identity
+from daemon.identity.keys import private_key_pem
 from daemon.identity.own_renewal import is_out_of_date, sign_own
 from daemon.identity.renewal import Renewal
 from daemon.identity.site_key import public_site_key
@@ -118,6 +121,7 @@ class Parts:
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
         failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
+        self.contact = Contact(view, config.timing.heartbeat_ms, self._majority_silent_s)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -139,6 +143,7 @@ class Parts:
             places.own_address,
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
+            self.contact,
         )
         self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
@@ -169,7 +174,9 @@ class Parts:
         self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
-        self.proxy = ProxyAgent(proxy_settings(config), node_id, view, reports, sources, machine.proxy)
+        self.proxy = ProxyAgent(
+            proxy_settings(config), node_id, view, reports, sources, machine.proxy, self._copies("proxy")
+        )
 
         holds = machine.holds()
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
@@ -187,7 +194,9 @@ class Parts:
             self.network,
             self.volumes,
             images,
-            FileAgent(self.machine.secret_files(), view, self.peers, self.places.voters, own_files),
+            FileAgent(
+                self.machine.secret_files(), view, self.peers, self.places.voters, own_files, self._copies("tasks")
+            ),
             ShippedAgent(runtime, images, self.volumes, view, config.host.state_folder),
             view,
             self.task_folders,
@@ -199,6 +208,10 @@ class Parts:
             self.presence.open,
             self.keeper.fence_kill,
         )
+
+    def _copies(self, name: str) -> sealed_copies.SealedCopies:
+        folder = self.config.host.state_folder / sealed_copies.FOLDER / name
+        return sealed_copies.SealedCopies(folder, private_key_pem(self.identity.key))
 
     def _majority_silent_s(self) -> float:
         return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0

@@ -16,7 +16,7 @@ from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.task_steps import mark_lost
-from daemon.state.tasks import ended
+from daemon.state.tasks import ended, kept
 from daemon.state.tenants import name_in_cluster
 from daemon.state.volume_group import Group
 from proto import control_pb2 as control
@@ -109,6 +109,7 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
     volumes = store.table(objects.Volume).by("node", node.meta.id)
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
+        _check_none_kept(node, tasks)
     builder = TransactionBuilder()
     for lease in leases_held_by(store, node.meta.id):
         builder.delete(lease)
@@ -131,9 +132,9 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
     builder.delete(node)
     message = f"{node.meta.name} was removed."
     draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
-    if kept := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
-        message += f" Other hosts take over {_volumes(kept)}."
-    if volumes := [each for each in volumes if each not in kept]:
+    if taken := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
+        message += f" Other hosts take over {_volumes(taken)}."
+    if volumes := [each for each in volumes if each not in taken]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
@@ -165,6 +166,15 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
             f"{name} holds the data of {_volumes(volumes)}, which would be lost to the cluster; move them "
             "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
             "or give them up with --force",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
+    if names := sorted(f"{task.app}/{task.meta.name}" for task in tasks if kept(task)):
+        raise Refused(
+            f"{node.meta.name} may only be cut off, and still run {names_text(names, 'tasks')}. To replace its tasks: "
+            f"`fairway node drain {node.meta.name}`; or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
 

@@ -42,6 +42,12 @@ def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[o
             "and deploy that",
             Kind.NOT_POSSIBLE,
         )
+    if service.spec.zones.counts and replicas != service.spec.replicas:
+        raise Refused(
+            f"service {service.app}/{service.meta.name} cannot be scaled by one number: change "
+            "x-fairway.replicas_per_zone in its file, and deploy that",
+            Kind.NOT_POSSIBLE,
+        )
     if replicas > REPLICAS_MAX:
         raise Refused(f"{replicas} replicas are too many; the maximum is {REPLICAS_MAX}")
     after = deepcopy(service)

@@ -115,6 +115,12 @@ class _Reader:
             self._fail("timing", "host_down_ms", "host_down_ms must be at least twice heartbeat_ms")
         if timing.host_restart_ms < timing.host_down_ms:
             self._fail("timing", "host_restart_ms", "host_restart_ms must be at least host_down_ms")
+        names = [zone.name for zone in timing.zones]
+        if not all(names) or len(set(names)) < len(names):
+            self._fail("timing.zones", "", "each [[timing.zones]] needs the name of another zone")
+        for zone in timing.zones:
+            if zone.host_down_ms < timing.host_down_ms:  # hosts give up floating addresses by that one
+                self._fail("timing.zones", "", f"host_down_ms of zone {zone.name} must be at least that in [timing]")
         if timing.raft_election_ms_min < 4 * timing.raft_heartbeat_ms:
             self._fail("timing", "raft_election_ms_min", "raft_election_ms_min must be at least 4 raft_heartbeat_ms")
         if timing.raft_election_ms_max <= timing.raft_election_ms_min:

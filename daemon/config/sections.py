@@ -259,6 +259,12 @@ class ResourcesConfig:
 
 
 @dataclass(frozen=True)
+class ZoneTimingConfig:
+    name: str = field(metadata=check.either)
+    host_down_ms: int = field(metadata=check.between(500, 86_400_000))
+
+
+@dataclass(frozen=True)
 class TimingConfig:
     heartbeat_ms: int = _setting(
         1000,
@@ -273,6 +279,9 @@ class TimingConfig:
         check.between(500, 3_600_000),
         "the same if the host still answers but its daemon does not. Meanwhile it is `silent`, keeps its tasks and "
         "gets no new ones",
+    )
+    zones: tuple[ZoneTimingConfig, ...] = _setting(
+        (), check.either, "a longer `host_down_ms` [for the hosts of a zone](sites.md#a-site-that-is-cut-off)"
     )
     host_return_s: int = _setting(
         60,

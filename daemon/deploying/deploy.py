@@ -35,6 +35,7 @@ from daemon.deploying.permission_checks import check_permissions, settle_confine
 from daemon.deploying.port_choice import chosen_ports, settle_port_choices
 from daemon.deploying.settling import settle_external_links, settle_init_images, settle_network_sharing, settled_app
 from daemon.deploying.warnings import warnings_of
+from daemon.deploying.zones import check_zones, zone_warnings
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
@@ -104,6 +105,7 @@ def plan_deploy(
     _check_ipv6(store, app)
     check_origins(store, app, images_to_build)
     deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
+    check_zones(store, deploy.tenant, deploy.app)
     deploy.tenant_and_app()
     deploy.networks()
     deploy.volumes()
@@ -114,7 +116,7 @@ def plan_deploy(
     deploy.reply.warnings.extend(renamed_app(store, deploy.tenant, app, origin))
     deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
     note_images(store, app, images_to_build, deploy.reply)
-    deploy.reply.warnings.extend(warnings_of(store, app))
+    deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])
     deploy.reply.warnings.extend(quota_warnings(store, app))
     return deploy.reply, deploy.builder, deploy.stored_app
 

@@ -8,6 +8,7 @@ from copy import deepcopy
 
 from google.protobuf.message import Message
 
+from daemon.deploying.zones import settle_slots
 from daemon.errors import Kind, Refused
 from daemon.state.images import Scopes, find_image
 from proto import control_pb2 as control
@@ -17,7 +18,13 @@ from spec.tenants import PROCESSES_DEFAULT
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
 # Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
-SETTLED_FIELDS = ("external_networks", "external_volumes", "restarted", "container.init_tasks.image_digest")
+SETTLED_FIELDS = (
+    "external_networks",
+    "external_volumes",
+    "restarted",
+    "container.init_tasks.image_digest",
+    "zones.slots",
+)
 
 
 def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
@@ -56,13 +63,14 @@ def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppS
     """The app without what only the leader may fill in, and with the numbers of tasks and the limits that its
     services are to have; itself where there is nothing to settle."""
     app = _with_default_limits(store, _without_settled_fields(app), tenant)
-    if not any(spec.HasField("autoscale") for spec in app.services.values()):
+    if not any(spec.HasField("autoscale") or spec.zones.counts for spec in app.services.values()):
         return app
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
     settled = control.AppSpec()
     settled.CopyFrom(app)
     for name in sorted(settled.services):
         settle_replicas(known.get(name), settled.services[name])
+        settle_slots(store, name, known.get(name), settled.services[name])
     return settled
 
 

@@ -12,11 +12,12 @@ from daemon.doctor.certificate_findings_plan import certificate_findings
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.service_findings_plan import ServiceHealth
+from daemon.doctor.zone_findings_plan import zone_findings
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, PROXY_MEMORY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.state.misfits import misplaced
-from daemon.state.tasks import alive
+from daemon.state.tasks import alive, kept
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
@@ -28,18 +29,20 @@ from proto.webhooks_pb2 import Webhook
 from spec.http.service import WEB_PAGE_CONDITION
 from spec.pages import Page
 from spec.volumes.storage import full_name
-from spec.words import in_tenant, names_text
+from spec.words import in_tenant, names_text, plural
 
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
 DOWN_ADVICE = "look at its power, its network and `systemctl status fairwayd`; if it is lost: `fairway node rm --force`"
+KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
 VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
 CLUSTER = "cluster"
 CHECKS = (
     "quorum",
     "voters",
+    "zones",
     "hosts",
     "versions",
     "clocks",
@@ -90,6 +93,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
     names = {node.meta.id: node.meta.name for node in facts.nodes}
     found = [
         *_consensus(facts),
+        *zone_findings(facts.nodes, _round_trips_ms(facts)),
         *_hosts(facts),
         *_versions(facts, names),
         *_clocks(facts, names),
@@ -191,8 +195,13 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
     yield from filter(None, [ca_expiry(facts.ca_left_ms)])
 
 
+def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
+    return {key: each.reply.voter_round_trips_ms for key, each in facts.answers.items() if isinstance(each, Answer)}
+
+
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
     waiting: Counter[str] = Counter()  # tasks by host
+    keeping = Counter(task.node_id for task in facts.tasks if kept(task))
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         finding: Finding | None = None
@@ -209,11 +218,16 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
             )
         elif node.state == objects.NODE_STATE_DOWN:
             silent_s = max(0, facts.now_unix_ms - node.state_since_unix_ms) // 1000
+            count = keeping[node.meta.id]
             finding = error(
                 "hosts",
                 f"the host has been down for {silent_s} s: {node.state_message or 'not heard of'}; "
-                "its tasks run elsewhere",
-                DOWN_ADVICE,
+                + (
+                    f"it keeps {plural(count, 'task')}, and any others run elsewhere"
+                    if count
+                    else "its tasks run elsewhere"
+                ),
+                KEPT_ADVICE if count else DOWN_ADVICE,
             )
         elif node.state == objects.NODE_STATE_SILENT:
             finding = error(

@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from daemon.doctor.host_findings_plan import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
+from daemon.doctor.prober import SMALL_PACKET_BYTES
 from daemon.doctor.site_findings_plan import SiteFacts, configured_findings, site_findings
 from daemon.doctor.subject import Subject
 from daemon.host.description import fairway_version
@@ -19,6 +20,9 @@ from net.network import Network
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock, side_loops
+
+ROUND_TRIPS = 3
+MEASURING_S_MAX = 1.0
 
 
 class Examiner:
@@ -45,9 +49,11 @@ class Examiner:
         pools = (desired.config.host_pool, desired.config.vip_pool) if desired is not None else ()
         survey = await trio.to_thread.run_sync(self._system.survey, address, pools)
         facts = await self._facts(address, survey)
+        round_trips_ms = await _voter_round_trips_ms(subject) if subject is not None else {}
         return ExamineReply(
             findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(subject)],
             checks=CHECKS if subject is not None else MACHINE_CHECKS,
+            voter_round_trips_ms=round_trips_ms,
             clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),
             containerd_version=subject.runtime.version if subject is not None else "",
@@ -146,3 +152,23 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
         return []
     failing = leadership.current.failing
     return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
+
+
+async def _voter_round_trips_ms(subject: Subject) -> dict[str, int]:
+    """From a voter to the others: the shortest of a few, so that a busy moment does not count."""
+    desired = subject.network.desired
+    found: dict[str, int] = {}
+    voters = {node.meta.id for node in subject.view.nodes if node.voter}
+    if desired is None or desired.local.node_id not in voters:
+        return {}
+
+    async def measure(node_id: str, address: str) -> None:
+        for _ in range(ROUND_TRIPS):
+            if (seconds := await subject.network.probe(address, SMALL_PACKET_BYTES)) is not None:
+                found[node_id] = min(round(seconds * 1000), found.get(node_id, 1 << 31))
+
+    with trio.move_on_after(MEASURING_S_MAX):
+        async with trio.open_nursery() as nursery:
+            for host in (each for each in desired.hosts if each.node_id in voters and each is not desired.local):
+                nursery.start_soon(measure, host.node_id, host.tunnel_address)
+    return found

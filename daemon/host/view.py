@@ -9,14 +9,14 @@ from itertools import islice
 from daemon.host.parts import OWN, follow_digests, kind_of, part_of
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
-from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
+from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
 from storage.volumes import LocalVolume
 
 TOLD_KEYS_MAX = 8_192
 
 
 class HostView:
-    """Items by key; changed only by `apply` and `note_status`, on the main thread."""
+    """Items by key; changed only by `apply`, `note_status` and `correct_endpoints`, on the main thread."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -29,9 +29,44 @@ class HostView:
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
+        self._is_ready: Callable[[Endpoint], bool] | None = None
+        self._as_told: dict[str, HostItem] = {}  # of the endpoints that are corrected, by key
 
     def apply(self, state: HostState) -> set[str]:
         """Takes in a state or a change; the kinds of item ("task", "endpoint", ...) that it touched."""
+        is_ready = self._is_ready
+        corrected = self.correct_endpoints(None)
+        touched = self._apply(state)
+        if self.correct_endpoints(is_ready) or corrected:
+            touched.add("endpoint")
+        return touched
+
+    @property
+    def corrects_endpoints(self) -> bool:
+        return self._is_ready is not None
+
+    def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
+        """From now on `is_ready` decides, which gets each endpoint as the leader told it; None: the leader's word holds
+        again. Whether any has changed."""
+        self._is_ready, changed = is_ready, set()
+        endpoints = self._items.get("endpoint", {})
+        for key in list(endpoints if is_ready is not None else self._as_told):
+            told = self._as_told.get(key, endpoints[key])
+            ready = is_ready(told.endpoint) if is_ready is not None else told.endpoint.ready
+            if ready == endpoints[key].endpoint.ready:
+                continue
+            changed.add(key)
+            if ready == told.endpoint.ready:
+                endpoints[key] = self._as_told.pop(key)
+            else:
+                self._as_told[key], endpoints[key] = told, HostItem(key=key, endpoint=told.endpoint)
+                endpoints[key].endpoint.ready = ready
+        if changed:
+            self._versions["endpoint"] = self.version("endpoint") + 1
+            self._note_told(changed)
+        return bool(changed)
+
+    def _apply(self, state: HostState) -> set[str]:
         touched = set()
         told = {item.key for item in state.put}.union(state.removed_keys)
         if state.complete:
@@ -189,8 +224,8 @@ class HostView:
         return [item.image for item in self._of("image")]
 
     def to_state(self) -> HostState:
-        """All of it as one complete state."""
-        put = (item for items in self._items.values() for item in items.values())
+        """All of it as one complete state, with the endpoints as they were told."""
+        put = (self._as_told.get(key, item) for items in self._items.values() for key, item in items.items())
         return HostState(
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )

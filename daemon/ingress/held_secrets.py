@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -10,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import grpc
 import trio
 
+from daemon.agent.cut_off.sealed_copies import SealedCopies
 from daemon.errors import Refused
 from daemon.identity.certificates import load_certificate
 from net.proxy.model import ProxySettings, SecretName
@@ -23,20 +23,29 @@ ASK_S_MAX = 2.0
 NAMES_AT_ONCE_MAX = 200
 IDENTITY_RENEWED_AFTER_S = 86_400
 IDENTITIES_KEPT_MAX = 1024
+_COPY = "held"
 Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
 
 
 class HeldSecrets:
     """A plan says what it needs by asking for it."""
 
-    def __init__(self, settings: ProxySettings, sources: Callable[[], Sequence[Source]]) -> None:
+    def __init__(
+        self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SealedCopies | None = None
+    ) -> None:
+        self.outlast_reboot = False  # by a copy on disk
+        self._copies = copies
+        self._copied: bool | None = None  # not known
         self.needed: set[SecretName] = set()
         self.signer_pem = b""  # the CA that identities must be from; empty: not known
         self._path, self._sources = settings.folder / "held", sources
         self._held: dict[tuple[int, str], ProxySecret] = {}
         self._unsaved = False
-        with contextlib.suppress(FileNotFoundError):
-            self._take(ReadProxySecretsReply.FromString(self._path.read_bytes()))
+        try:
+            held = self._path.read_bytes()
+        except FileNotFoundError:
+            held = (copies.read(_COPY) if copies is not None else None) or b""
+        self._take(ReadProxySecretsReply.FromString(held))
 
     def get(self, name: SecretName) -> bytes | None:
         """A certificate that was renewed is used until the new one is here."""
@@ -82,8 +91,21 @@ class HeldSecrets:
     def save(self) -> None:
         """The folder must be in memory by now."""
         if self._unsaved:
-            durable.write(self._path, ReadProxySecretsReply(secrets=self._held.values()).SerializeToString(), 0o600)
-            self._unsaved = False
+            durable.write(self._path, self._serialised(), 0o600)
+            self._unsaved, self._copied = False, None
+
+    def save_copy(self) -> None:
+        """Or removes it. Blocking. Raises OSError."""
+        if self._copies is None or self._copied == self.outlast_reboot:
+            return
+        if self.outlast_reboot:
+            self._copies.write(_COPY, self._serialised())
+        else:
+            self._copies.remove(_COPY)
+        self._copied = self.outlast_reboot
+
+    def _serialised(self) -> bytes:
+        return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()
 
     def _take(self, reply: ReadProxySecretsReply) -> None:
         for each in reply.secrets:

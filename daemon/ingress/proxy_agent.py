@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 import trio
 
+from daemon.agent.cut_off.sealed_copies import SealedCopies
 from daemon.agent.network_agent import INTERVAL_S_MIN, LEADER_WAIT_S_MAX
 from daemon.agent.reports import Reports
 from daemon.agent.task_runner import TaskFailure
@@ -45,11 +46,12 @@ class ProxyAgent:
         reports: Reports,
         sources: Callable[[], Sequence[Source]],
         open_proxy: Callable[[ProxySettings], Proxy],
+        copies: SealedCopies | None = None,
     ) -> None:
         self.error = ""
         self.traffic = Traffic(settings, reports)
         self._settings, self._view, self._reports = settings, view, reports
-        self._secrets = HeldSecrets(settings, sources)
+        self._secrets = HeldSecrets(settings, sources, copies)
         self._desired = ProxyView(view, node_id, self._secrets.get)
         self._open_proxy = open_proxy
         self._proxy: Proxy | None = None
@@ -130,7 +132,9 @@ class ProxyAgent:
         ran = [each.runs() for each in envoys]
         # A proxy that runs is newer than the view that was saved.
         with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
-            while not self._view.complete and [each.runs() for each in envoys] == ran:
+            while (
+                not (self._view.complete or self._view.corrects_endpoints) and [each.runs() for each in envoys] == ran
+            ):
                 with trio.move_on_after(LOOK_INTERVAL_S):
                     await self._wake.wait()
                 self._wake = trio.Event()
@@ -177,11 +181,13 @@ class ProxyAgent:
             self._fetch_back_off_s = longer if self._secrets.outdated() else FETCH_BACK_OFF_S_MIN
             self._fetch_at_s = trio.current_time() + self._fetch_back_off_s
         self._secrets.forget_unneeded()
+        self._secrets.outlast_reboot = desired is not None and _serves_kept_tasks(desired)
         if wanted is not None and (wanted.listeners or wanted.regions):
             await trio.to_thread.run_sync(self._configure, wanted)
         elif self._settings.folder.exists():
             self._proxy = None
             await trio.to_thread.run_sync(remove_proxy, self._settings)
+            await trio.to_thread.run_sync(self._secrets.save_copy)
         self._applied = desired
 
     async def _planned(self, desired: DesiredProxy | None) -> Configuration | None:
@@ -196,6 +202,11 @@ class ProxyAgent:
             self._proxy = self._open_proxy(self._settings)
         self._secrets.save()
         self._proxy.apply(wanted)
+        self._secrets.save_copy()
+
+
+def _serves_kept_tasks(desired: DesiredProxy) -> bool:
+    return any(each.kept and each.zone == desired.zone for of_one in desired.endpoints.values() for each in of_one)
 
 
 def remove_proxy(settings: ProxySettings) -> None:

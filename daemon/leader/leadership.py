@@ -104,7 +104,11 @@ class Leadership:
         self._sockets = sockets
         self._node_id = node_id
         self._limits = Limits(
-            timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s, timing.host_hold_s
+            timing.host_down_ms / 1000,
+            timing.host_restart_ms / 1000,
+            timing.host_return_s,
+            timing.host_hold_s,
+            zones_down_s={zone.name: zone.host_down_ms / 1000 for zone in timing.zones},
         )
         self._voter_replace_ms = timing.voter_replace_ms
         self._image_keep_days = image_keep_days

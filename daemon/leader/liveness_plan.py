@@ -29,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from itertools import filterfalse
 
 from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
+from daemon.state.reasons import ZONE_LABEL
 from daemon.state.task_steps import lose_with_host, waits_for
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
@@ -58,6 +59,7 @@ class Limits:
     return_s: float = 0.0
     hold_s: float = 0.0
     heartbeat_s: float = 0.0  # where it is lengthened
+    zones_down_s: Mapping[str, float] = field(default_factory=dict)  # in place of `down_s`, and no shorter
 
     def in_cluster_of(self, host_count: int) -> Limits:
         """Hosts of a large cluster take longer to come back, whatever their own heartbeat."""
@@ -93,7 +95,8 @@ class Signs:
     def down_s(self, node: objects.Node, limits: Limits) -> float:
         """Silence after which this host is down."""
         heartbeat_s = self.heartbeats_s.get(node.meta.id, 0 if node.voter else limits.heartbeat_s)
-        return max(limits.down_s, SILENCE_HEARTBEATS_MAX * heartbeat_s)
+        of_zone_s = limits.zones_down_s.get(node.meta.labels.get(ZONE_LABEL, ""), 0) if limits.zones_down_s else 0
+        return max(limits.down_s, of_zone_s, SILENCE_HEARTBEATS_MAX * heartbeat_s)
 
     def is_overdue(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
         """Silent for half of that."""

@@ -37,12 +37,15 @@ def host_obstacles(
     nodes: Mapping[str, objects.Node],
     consensus: Consensus,
     in_maintenance: Collection[str] = (),
+    cut_off: Collection[str] = (),
 ) -> Iterator[Obstacle]:
-    """`in_maintenance`: ids of other hosts that may be away at any moment."""
+    """`in_maintenance`: ids of other hosts that may be away at any moment; `cut_off`: of those that hold up only
+    their own turn."""
     unready = sorted(
         other.meta.name
         for other in nodes.values()
         if other.meta.id not in in_maintenance
+        and (other.meta.id not in cut_off or other.meta.id == node.meta.id)
         # Maintenance may be what installs what its host lacks.
         and (other.state != objects.NODE_STATE_READY or (other != node and other.description.missing_features))
     )

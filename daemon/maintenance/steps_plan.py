@@ -16,6 +16,7 @@ from daemon.maintenance.runs_plan import ONCE, end_host, release
 from daemon.maintenance.spare_plan import Consensus, Obstacle, host_obstacles
 from daemon.state.budget import refusal
 from daemon.state.cordons import set_cordon
+from daemon.state.cut_off import cut_off_hosts
 from daemon.state.draft import Draft
 from daemon.state.images import on_its_way
 from daemon.state.services import is_job, slots_of
@@ -168,7 +169,8 @@ class Visit:
         return self.draft.now_unix_ms - self.host.steps[-1].started_unix_ms
 
     def _host_obstacles(self) -> list[Obstacle]:
-        return list(host_obstacles(self.node, self.run.spec, self.nodes, self.consensus, self.others))
+        cut_off = cut_off_hosts(self.draft.store)
+        return list(host_obstacles(self.node, self.run.spec, self.nodes, self.consensus, self.others, cut_off))
 
     def _blocked(self, obstacles: Iterable[Obstacle]) -> Outcome | None:
         host, now = self.host, self.draft.now_unix_ms

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from daemon.maintenance.runs_plan import ONCE, OPEN, end_host, end_run, open_runs
 from daemon.maintenance.spare_plan import Consensus, host_obstacles
 from daemon.maintenance.steps_plan import DRAIN, PREFLIGHT, Answer, Visit, in_canary, program_number
+from daemon.state.cut_off import cut_off_hosts
 from daemon.state.draft import Draft
 from daemon.state.reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
@@ -37,7 +38,8 @@ def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, con
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
     others = _others(in_progress(open_runs(store)), host)
-    return step_of(host) not in ONCE or not any(host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others))
+    obstacles = host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others, cut_off_hosts(store))
+    return step_of(host) not in ONCE or not any(obstacles)
 
 
 def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
@@ -107,7 +109,8 @@ def _start_next(
     if not able:
         rivals = sorted({its.meta.name for its, _ in busy} - {run.meta.name})
         return f"waits for {names_text(rivals, 'runs')}" if rivals else ""
-    host = min(able, key=lambda host: (not host.steps, host.node_id == consensus.leader_id))  # a retry first
+    cut_off = cut_off_hosts(draft.store)  # these last, and a retry first
+    host = min(able, key=lambda host: (host.node_id in cut_off, not host.steps, host.node_id == consensus.leader_id))
     del host.steps[:]
     host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)
     host.state, host.ended_unix_ms = MaintenanceHost.STATE_RUNNING, 0

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.errors import Refused
+from daemon.state.reasons import ZONE_LABEL
 from daemon.state.tenants import host_refusal
 from proto import objects_pb2 as objects
 from spec import constraints
 from spec.constraints import LABEL_PREFIX, Constraint, first_refusal, values_of
 
-__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "misfit", "parse", "parse_all", "values_of"]
+__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "misfit", "of_task", "parse", "parse_all", "values_of"]
 
 
 def parse(text: str) -> Constraint:
@@ -24,6 +25,12 @@ def parse(text: str) -> Constraint:
 def parse_all(texts: Iterable[str]) -> list[Constraint]:
     """Raises Refused for the first that cannot be read."""
     return [parse(text) for text in texts]
+
+
+def of_task(task: objects.Task) -> list[Constraint]:
+    """Those of its spec, and the zone of its slot. Raises Refused."""
+    zone = [Constraint(key=f"{LABEL_PREFIX}{ZONE_LABEL}", equal=True, value=task.zone)] if task.zone else []
+    return [*zone, *parse_all(task.spec.constraints)]
 
 
 def misfit(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from daemon.state.draft import Draft
 from daemon.state.services import follows_hosts, is_job
-from daemon.state.tasks import assigned, serving, succeeded, wanted
+from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 
 STARTED_STATES = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_EXITED)
@@ -79,7 +79,10 @@ def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Seq
 
 
 def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """An operator has scaled it to zero, or no host fits it: who runs without it may be updated without it."""
+    """An operator has scaled it to zero, or no host fits it, or it is cut off: who runs without it may be updated
+    without it."""
+    if any(map(kept, tasks)) and all(kept(task) for task in tasks if wanted(task)):
+        return True
     if follows_hosts(other.spec):
         return not is_job(other.spec) and not any(wanted(task) for task in tasks)
     return other.spec.replicas == 0

@@ -2,7 +2,8 @@
 
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not
 ready, so that it gets no new connections and keeps those it has until it ends. One whose host is down is gone,
-unless only the host's daemon is away (services/absences.py).
+unless only the host's daemon is away (services/absences.py). A kept task stays an endpoint that is not ready: hosts
+that return from a cut one by one go on using it (daemon/agent/cut_off/neighbours.py).
 """
 
 from __future__ import annotations
@@ -14,13 +15,14 @@ from daemon.state.export_permission import export_of
 from daemon.state.placeholders import filled_task
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.services import gets_traffic, network_of, wanted_of
-from daemon.state.tasks import wanted
+from daemon.state.tasks import kept, wanted
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Canary
 from raft.cluster_level import level_of
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from spec.templates import TemplateError
+from spec.zones import is_kept
 
 ENDPOINTS_LABEL, ALL, NEEDED = "endpoints", "all", "needed"  # of a node: which ones it is told
 ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters are told all by default
@@ -47,7 +49,8 @@ def is_partial(node: objects.Node, by_default: bool | None) -> bool:
 def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> objects.Endpoint | None:
     """The task's endpoint; None where there is nothing to send to. `starting`: also before it runs. Other hosts must
     know it by then, or they refuse its first connections, and those of its init tasks."""
-    absent, first = task.absence.reachable, objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
+    absent = task.absence.reachable or (starting and kept(task))
+    first = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
     if not absent and not first <= task.status.state <= objects.TASK_STATE_STOPPING:
         return None
     if not task.address or not task.networks:
@@ -55,14 +58,18 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
     node = store.get(objects.Node, task.node_id)
     if node is None or (node.state == objects.NODE_STATE_DOWN and not absent):
         return None
-    ready = task.absence.was_ready and not task.absence.relieved if absent else task.status.ready and wanted(task)
+    stands_in = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
+    ready = stands_in if absent else task.status.ready and wanted(task)
+    in_use = gets_traffic(store.get(objects.Service, task.service_id), task)
     return objects.Endpoint(
         task_id=task.meta.id,
         task_name=task.meta.name,
         service_id=task.service_id,
         node_id=task.node_id,
         address=task.address,
-        ready=ready and gets_traffic(store.get(objects.Service, task.service_id), task),
+        ready=ready and in_use,
+        kept=is_kept(task.spec) and wanted(task) and in_use,
+        away=kept(task),
         networks=task.networks,
         weight=weight_of(store, task, node),
         zone=node.meta.labels.get(ZONE_LABEL, ""),

@@ -21,19 +21,19 @@ def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) 
     known: dict[tuple[str, ...], str | None] = {}
     for task in tasks:
         node = nodes.get(task.node_id)
-        if node is None or not (task.spec.constraints or node.closed_to or node.reserved_for):
+        if node is None or not (task.spec.constraints or task.zone or node.closed_to or node.reserved_for):
             continue
         if not assigned(task) or not alive(task) or follows_hosts(task.spec) or is_job(task.spec):
             continue
-        key = (task.node_id, task.meta.tenant, *task.spec.constraints)
+        key = (task.node_id, task.meta.tenant, task.zone, *task.spec.constraints)
         if key not in known:
-            known[key] = constraints.misfit(constraints.parse_all(task.spec.constraints), task.meta.tenant, node)
+            known[key] = constraints.misfit(constraints.of_task(task), task.meta.tenant, node)
         if why := known[key]:
             yield task, f"{node.meta.name} {why}"
 
 
 def _fits_another(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    needed = constraints.parse_all(task.spec.constraints)
+    needed = constraints.of_task(task)
     return any(
         node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from daemon.host.conditions import barring
 from daemon.state import constraints
 from daemon.state.constraints import misfit
-from daemon.state.tasks import alive, assigned, done_well, wanted
+from daemon.state.tasks import alive, assigned, done_well, kept, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.service import SERVICE
@@ -42,6 +42,11 @@ def is_ordered(spec: objects.ServiceSpec) -> bool:
     return spec.HasField("stateful") and not spec.stateful.unordered
 
 
+def zone_of_slot(spec: objects.ServiceSpec, slot: int) -> str:
+    """Empty: any."""
+    return spec.zones.slots[slot - 1] if 0 < slot <= len(spec.zones.slots) else ""
+
+
 def slots_of(
     service: objects.Service, nodes: Mapping[str, objects.Node], tasks: Sequence[objects.Task] = ()
 ) -> Collection[int]:
@@ -49,11 +54,13 @@ def slots_of(
     if not follows_hosts(service.spec):
         return range(1, service.spec.replicas + 1)
     there = {task.slot for task in tasks if alive(task) and assigned(task)}
+    away = {task.node_id for task in tasks if kept(task)}
     needed = constraints.parse_all(service.spec.constraints)
     return {
         node.network.ordinal
         for node in nodes.values()
-        if misfit(needed, service.meta.tenant, node) is None and _may_have(node, node.network.ordinal in there)
+        if misfit(needed, service.meta.tenant, node) is None
+        and (node.meta.id in away or _may_have(node, node.network.ordinal in there))
     }
 
 

@@ -7,13 +7,16 @@ from collections.abc import Collection, Mapping, Sequence
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.placeholders import keep_labels
+from daemon.state.services import zone_of_slot
 from daemon.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 from raft.features import DATA_LEVEL
+from spec.zones import is_kept
 
 HISTORY_PER_SLOT_MAX = 3
 DESIRED_MESSAGE_CHARACTERS_MAX = 300
+KEPT_WORDS = "; the task is kept, and may still be running there"
 
 
 def create_task(
@@ -45,6 +48,8 @@ def create_task(
         run=run,
         inherits=inherits,
     )
+    task.zone = zone_of_slot(service.spec, slot)
+    task.spec.ClearField("zones")
     port = task.spec.http.port
     task.spec.ClearField("http")  # hosts take the rest from the service, where it changes without new tasks
     if port:
@@ -103,6 +108,8 @@ def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes:
 
 def waits_for(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Whether the task is to start again on its own host, which is down, rather than elsewhere."""
+    if is_kept(task.spec) and task.status.state == objects.TASK_STATE_RUNNING:
+        return False  # it waits for longer, and holds up nothing
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
 
@@ -111,7 +118,8 @@ def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = Fal
     running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
     if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
         task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
-    mark_lost(task, f"host {node.meta.name} is down")
+        task.absence.kept = is_kept(task.spec)
+    mark_lost(task, f"host {node.meta.name} is down{KEPT_WORDS if task.absence.kept else ''}")
 
 
 def mark_lost(task: objects.Task, why: str) -> None:

@@ -35,6 +35,11 @@ def resumable(task: objects.Task) -> bool:
     return task.absence.resumable
 
 
+def kept(task: objects.Task) -> bool:
+    """Resumable, and its slot waits for it: its service says `on_disconnect: keep`."""
+    return task.absence.kept and resumable(task) and wanted(task)
+
+
 def assigned(task: objects.Task) -> bool:
     return bool(task.node_id)
 

@@ -17,6 +17,7 @@ from daemon.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
 from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.storage_pb2 import Claim
+from spec.zones import is_kept
 from storage.errors import StorageFailure
 from storage.holds import Hold, Terms
 
@@ -30,6 +31,7 @@ class VolumeKeeper:
         self._changed = Signal()
         self._leased: dict[str, Claim] = {}
         self._wanted: dict[str, Volume] = {}
+        self._from_saved: dict[str, Volume] = {}  # that kept tasks need before a leader was heard
 
     def changed(self) -> None:
         """The view has."""
@@ -38,6 +40,10 @@ class VolumeKeeper:
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
         """It stays mounted until nothing of the task is left. Raises StorageFailure."""
         name = f"volume {volume.meta.name}"
+        task = self.host.view.item(f"task/{task_id}")
+        if not self.host.view.complete and task is not None and is_kept(task.task.spec) and _stays_here(volume):
+            self._from_saved[volume.meta.id] = volume
+            self._changed.set()
         try:
             role = await usable(self.host, volume.meta.id, lambda: progress(f"waits for {name}"))
             return TaskVolume((await role.open(task_id)).data, role.volume)
@@ -67,6 +73,8 @@ class VolumeKeeper:
                 if host.view.complete and versions != seen:  # a saved view may ask for what has long been done
                     seen = versions
                     self._follow(nursery)
+                elif not host.view.complete:
+                    self._follow_saved(nursery)
                 held = [(name, hold) for name, hold in host.holds.items() if hold.tasks and name in host.roles]
                 for volume_id, hold in held:
                     if not all(map(host.has_task, hold.tasks)):
@@ -86,13 +94,21 @@ class VolumeKeeper:
         for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
             role, volume = host.roles.get(volume_id), self._wanted.get(volume_id)
             if role is None:
-                host.roles[volume_id] = Role(host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]
-                nursery.start_soon(self._keep, volume_id)
+                self._begin(nursery, volume_id)
             elif volume is None or self._key(volume) != self._key(role.volume):
                 role.scope.cancel()
             elif volume.meta.version != role.volume.meta.version:
                 role.volume = volume
                 role.changed.set()
+
+    def _follow_saved(self, nursery: trio.Nursery) -> None:
+        for volume_id in sorted(self._from_saved.keys() - self.host.roles.keys()):
+            self._wanted[volume_id] = self._from_saved[volume_id]
+            self._begin(nursery, volume_id)
+
+    def _begin(self, nursery: trio.Nursery, volume_id: str) -> None:
+        self.host.roles[volume_id] = Role(self.host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]
+        nursery.start_soon(self._keep, volume_id)
 
     def _follow_claims(self) -> None:
         """A claim that has expired is among them: its tasks may run on until a copy takes over."""
@@ -164,3 +180,10 @@ class VolumeKeeper:
                     await self.host.holds.arm()
             except (StorageFailure, OSError) as error:
                 logger.warning("%s", error)
+
+
+def _stays_here(volume: Volume) -> bool:
+    """No other host can take it over, and nothing was asked of it that a saved view would have done twice."""
+    asked = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
+    busy = asked or volume.removing or volume.discard
+    return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

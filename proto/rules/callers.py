@@ -126,6 +126,7 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),
         **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", changes=False),
+        **_each(HOSTS, "ListReadyTasks", changes=False),
         **_each(HOSTS, "RenewClaims Promise KeepSummary", changes=False),
         **_each(
             VOTERS,

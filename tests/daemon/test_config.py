@@ -127,3 +127,12 @@ def test_systemd_does_not_restart_a_daemon_whose_settings_are_wrong(tmp_path: Pa
     assert "line 2" in done.stderr or ":2:" in done.stderr
     unit = (Path(__file__).parents[2] / "packaging/fairwayd.service").read_text()
     assert f"\nRestartPreventExitStatus={done.returncode}\n" in unit
+
+
+def test_a_zone_may_only_have_a_longer_time_limit(tmp_path: Path) -> None:
+    zone = '[[timing.zones]]\nname = "home"\nhost_down_ms = {}\n'
+    (home,) = load(write(tmp_path, zone.format(30_000))).timing.zones
+    assert (home.name, home.host_down_ms) == ("home", 30_000)
+    for text, words in [(zone.format(2_000), "must be at least that in"), (zone.format(9_000) * 2, "another zone")]:
+        with pytest.raises(ConfigError, match=f":1: .*{words}"):
+            load(write(tmp_path, text))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import random
+import zlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
@@ -56,6 +57,7 @@ class Wanted:
     slow: bool = False  # to listen, or to complete
     unhealthy: bool = False  # it `breaks` by its health check
     floating: str = ""  # an address
+    kept: bool = False  # on a host that is cut off
 
     @property
     def is_job(self) -> bool:
@@ -80,7 +82,8 @@ def next_version(choose: random.Random, app: App, version: str, port: int, extra
     """The app with something about it changed: services come, go, and change."""
     after = dict(app)
     for name in choose.sample(sorted(app), choose.randint(1, len(app))):
-        after[name] = replace(_new(choose, app[name].kind, name, version, port, extras), copies=app[name].copies)
+        fresh = _new(choose, app[name].kind, name, version, port, extras)
+        after[name] = replace(fresh, copies=app[name].copies, kept=fresh.kept and not app[name].copies)
         if app[name].replicas and choose.random() < 0.5:
             after[name] = replace(after[name], replicas=app[name].replicas)
     if len(after) > 1 and choose.random() < 0.15:
@@ -117,13 +120,14 @@ def _new(choose: random.Random, kind: str, name: str, version: str, first_port: 
     if wanted.is_job:
         return wanted
     floats = wanted.published and not wanted.host_mode and choose.random() < 0.4
-    return replace(
+    wanted = replace(
         wanted,
         budget=choose.choice([(), *((each,) for each in BUDGETS)]),
         copies=kind == STATEFUL and choose.random() < 0.5,
         unhealthy=wanted.breaks and choose.random() < 0.4,
         floating=f"{FLOATING_PREFIX}{100 + port % 100}" if floats else "",
     )
+    return replace(wanted, kept=not (floats or wanted.copies) and zlib.crc32(f"{name} {version}".encode()) % 3 == 0)
 
 
 def _random_service(choose: random.Random, kind: str, version: str, port: int) -> Wanted:
@@ -240,6 +244,8 @@ def _service(app: str, name: str, wanted: Wanted) -> dict[str, Any]:
         found["healthcheck"] = {"test": ["CMD", "true"], "interval": "5s", "start_interval": "200ms"}
     if wanted.kind == STATEFUL:
         extension["stateful"] = True
+    if wanted.kept:
+        extension["on_disconnect"] = "keep"
     if wanted.budget:
         extension["disruption_budget"] = dict(wanted.budget)
     if wanted.floating:

@@ -231,6 +231,10 @@ services:
     deploy: {resources: {reservations: {memory: 64M}}}
     x-fairway: {autoscale: {max: 3, memory: 80%}}
 
+  till:
+    image: till
+    x-fairway: {on_disconnect: keep, replicas_per_zone: {shop: 2, cloud: 1}}
+
   printer:
     image: printer
     container_name: printer

@@ -14,6 +14,7 @@ from daemon.maintenance.leading import ANSWER_S_MAX, commit_draft, consensus_of
 from daemon.maintenance.runs_plan import chosen_nodes, create_run, steer
 from daemon.maintenance.schedules_plan import remove_schedule, set_schedule
 from daemon.maintenance.spare_plan import host_obstacles
+from daemon.state.cut_off import cut_off_hosts
 from daemon.state.draft import Draft
 from daemon.upgrade.admission_plan import admit_package
 from proto import maintenance_pb2 as maintenance
@@ -60,7 +61,7 @@ class ControlMaintenance:
         store.take_over(whole(call.store).tables(), (), call.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), consensus_of(call.member.status())
-        found = []
+        found, cut_off = [], cut_off_hosts(store)
         for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
             forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)
             found.append(
@@ -69,7 +70,8 @@ class ControlMaintenance:
                     moved_count=forecast.moved_count,
                     interruptions=forecast.interruptions,
                     obstacles=[
-                        each.words for each in (*host_obstacles(node, spec, nodes, consensus), *forecast.obstacles)
+                        each.words
+                        for each in (*host_obstacles(node, spec, nodes, consensus, (), cut_off), *forecast.obstacles)
                     ],
                 )
             )

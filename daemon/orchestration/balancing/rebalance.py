@@ -260,7 +260,8 @@ def _needs_more_than_any_host(spec: objects.ServiceSpec) -> bool:
     """A host that has room for a task of another service may have none for one of this."""
     asked = spec.resources
     reserves = asked.cpu_reserved_millis or asked.memory_reserved_bytes or asked.devices
-    return bool(reserves or host_ports(spec) or spec.constraints or spec.HasField("placement") or named_volumes(spec))
+    bound = spec.constraints or spec.zones.counts
+    return bool(reserves or host_ports(spec) or bound or spec.HasField("placement") or named_volumes(spec))
 
 
 def _at_rest(draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:

@@ -14,7 +14,7 @@ from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.services import follows_hosts, hosts_of_slots, is_ordered, network_of
-from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
+from daemon.state.tasks import assigned, gone, kept, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
 from proto import objects_pb2 as objects
 from spec.words import names_text
@@ -198,8 +198,10 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
 
 
 def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
-    lower = range(1, task.slot)
-    missing = next((slot for slot in lower if not any(map(serving, draft.tasks_of(task.service_id, (slot,))))), None)
+    def is_there(slot: int) -> bool:
+        return any(serving(each) or kept(each) for each in draft.tasks_of(task.service_id, (slot,)))
+
+    missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
     if missing is None:
         return ""
     words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"

@@ -22,12 +22,12 @@ class Waiting(NamedTuple):
     task: Task
     not_before_unix_ms: int
     slot: int
-    version: tuple[int, str] | None  # generation and image; None where it takes over from another task
+    version: tuple[int, str, str] | None  # generation, image and zone; None where it takes over from another task
     reason: tuple[str, Hindrances]
 
     @classmethod
     def of(cls, task: Task) -> Waiting:
-        version = None if task.inherits or task.HasField("move") else (task.generation, task.image_digest)
+        version = None if task.inherits or task.HasField("move") else (task.generation, task.image_digest, task.zone)
         reason = task.status.message, tuple(task.status.hindrances)
         return cls(age_key(task), task, task.not_before_unix_ms, task.slot, version, reason)
 

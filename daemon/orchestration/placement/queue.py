@@ -142,7 +142,7 @@ class Turns:
         self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         # By version of a service: when a task was refused, and why. So are its others, until something is placed.
-        self._refused: dict[tuple[str, int, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
+        self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
 
@@ -183,7 +183,7 @@ class Turns:
     def attempt(self, unit: Unit) -> Attempt:
         """Counts what it places or promises; nothing where it does not fit as a whole."""
         before, first = self._mark(), unit.tasks[0]
-        key = (first.service_id, first.generation, first.image_digest)
+        key = (first.service_id, first.generation, first.image_digest, first.zone)
         plain = not unit.precedence.group and begins_afresh(self._draft, first)
         if plain and (known := self._refused.get(key)) is not None and known[0] == before:
             return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
@@ -213,7 +213,7 @@ class Turns:
 
     def pass_over_refused(self, task: objects.Task) -> None:
         """If the task's version has just been refused, those of its further tasks that say so already are not tried."""
-        service_id, version = task.service_id, (task.generation, task.image_digest)
+        service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
         known = self._refused.get((service_id, *version))
         if known is None or known[0] != self._mark() or self._passed_over.get(service_id) == (version, known[1:]):
             return
@@ -410,4 +410,4 @@ def _shape(candidate: Candidate) -> tuple[object, ...]:
     task = candidate.task
     tied = tuple(volume.meta.id for volume in candidate.volumes)
     slot = task.slot if task.spec.HasField("placement") else 0
-    return (task.service_id, task.generation, candidate.image.manifest_digest, candidate.node_id, tied, slot)
+    return (task.service_id, task.generation, candidate.image.manifest_digest, candidate.node_id, tied, slot, task.zone)

@@ -100,7 +100,7 @@ class Scheduler:
         self._permissions, self._isolated = permissions, isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
-        self._fixed: dict[tuple[str, int, str, Barred], Fixed] = {}
+        self._fixed: dict[tuple[str, int, str, Barred, str], Fixed] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
         self._placed: list[objects.Task] = []  # these tasks
@@ -257,10 +257,10 @@ class Scheduler:
     def _fixed_of(self, candidate: Candidate) -> Fixed:
         task = candidate.task
         self._meet(task)
-        key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred)
+        key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred, task.zone)
         known = self._fixed.get(key)
         if known is None:
-            wanted_constraints = constraints.parse_all(task.spec.constraints)
+            wanted_constraints = constraints.of_task(task)
             filters = [*pool_filters(self.hosts, task.meta.tenant)]
             filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(task.spec))
             filters += runtime_filters(self.hosts, task.spec.container)
@@ -300,6 +300,7 @@ class Scheduler:
             candidate.image.manifest_digest,
             *asked,
             candidate.barred,
+            task.zone,
             len(self._where.guards_against(task)),
         )
         if task.spec.HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
@@ -359,9 +360,9 @@ class Scheduler:
             return f"bound to {name} by volume {volumes}; {name} {refusal.verb_one}", hindrances
         resources = task.spec.resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
-        key = (task.service_id, task.generation, candidate.image.manifest_digest, task.slot, *asked, candidate.barred)
-        if not task.spec.HasField("placement"):
-            key = (*key[:3], 0, *asked, candidate.barred)  # all its tasks are refused alike
+        slot = task.slot if task.spec.HasField("placement") else 0  # else all its tasks are refused alike
+        version = (task.service_id, task.generation, candidate.image.manifest_digest)
+        key = (*version, slot, task.zone, *asked, candidate.barred)
         placed, said = self._said.get(key, (-1, ("", ())))
         if placed != len(self._log):
             said = explain(self.hosts, self._filters(task, fixed))

@@ -8,6 +8,7 @@ still become of it:
   in the meantime, it takes its place again, and the pending task of its slot is dropped.
 - While it is `reachable`, only the daemon of its host is away. It stays an endpoint, and gets new connections as long
   as its service has no other ready task.
+- While it is `kept`, its slot is left out of all plans (daemon/state/cut_off.py). A drain of its host ends that.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from daemon.orchestration.services.job_runs import reopen_run
+from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.services import follows_hosts, gets_traffic, is_job, volume_of
-from daemon.state.task_steps import stop_task
+from daemon.state.task_steps import KEPT_WORDS, stop_task
 from daemon.state.tasks import (
     ENDED_STATES,
     age_key,
@@ -48,6 +50,9 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     if node is None or service is None or service.removing or task.fenced or not _holds_volumes(draft, task):
         draft.edit(task).ClearField("absence")
         return
+    if task.absence.kept and _is_given_up(node):
+        task = draft.edit(task)
+        task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_WORDS)
     of_slot = draft.tasks_of(task.service_id, (task.slot,))
     in_slot = [each for each in of_slot if each.run == task.run and each.meta.id != task.meta.id]
     back = node.state != objects.NODE_STATE_DOWN
@@ -65,11 +70,17 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
     relieved = any(serving(each) and gets_traffic(service, each) for each in others)
     stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
-    if gone(task) or not (may_resume or stands_in):
+    over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
+    if over or not (may_resume or stands_in):
         draft.edit(task).ClearField("absence")
     elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
         absence = draft.edit(task).absence
         absence.resumable, absence.relieved = may_resume, relieved
+
+
+def _is_given_up(node: objects.Node) -> bool:
+    """By an operator's drain. One for maintenance or a shutdown expects the host back."""
+    return node.availability == objects.AVAILABILITY_DRAINING and not comes_back(node)
 
 
 def _holds_volumes(draft: Draft, task: objects.Task) -> bool:

@@ -86,7 +86,7 @@ class _ByTasks(Generic[R]):
 
 def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> Sorted[Serving] | None:
     """None where all are to be planned."""
-    if shares(service.spec) or (found := _sorted(draft, service, _serving)) is None:
+    if shares(service.spec) or service.spec.zones.slots or (found := _sorted(draft, service, _serving)) is None:
         return None
     hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
     to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
@@ -133,7 +133,7 @@ def _serving(tasks: list[objects.Task]) -> Serving | None:
         return None
     if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
         return None
-    if any(each.shares_with or each.HasField("absence") for each in tasks):
+    if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
         return None
     return Serving(task, task.generation, task.node_id, at_unix_ms, bool(task.spec.constraints))
 

@@ -11,6 +11,7 @@ Invariants, for each slot from 1 to replicas (of a global service: for each host
 - nothing is replaced until what the new version depends on has succeeded in its present version;
 - of a blue/green change both versions have all their slots until traffic has gone over and a while has passed;
 - a task that shares namespaces goes with the task that it shares them with (companions.py);
+- a slot whose task is kept on a host that is cut off does not count, and is updated when that host is back;
 - a drain moves a bounded number of a service's tasks at once, by the same surge, and so does a host that no longer
   fits the service's constraints while another one does; where a task must stop first, as
   far as the service's disruption budget allows (daemon/state/budget.py).
@@ -47,6 +48,7 @@ from daemon.orchestration.services.rollout import (
 from daemon.state import tasks as restart_plan
 from daemon.state.budget import may_disrupt, stops_first
 from daemon.state.companions import shares
+from daemon.state.cut_off import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import on_its_way
 from daemon.state.leases import clash, host_ports
@@ -62,6 +64,7 @@ from daemon.state.services import (
     kept_until_unix_ms,
     left_out,
     slots_of,
+    zone_of_slot,
 )
 from daemon.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
 from daemon.state.tasks import (
@@ -147,6 +150,7 @@ def plan_service(
     planned = only if rest is None else rest.others  # which grows with each slot that is stirred
     lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
     follow_owners(draft, service, planned)
+    _follow_zones(draft, service, planned)
     service = begin_rollout(draft, service)
     held = False
     if tracked(service):
@@ -163,6 +167,10 @@ def plan_service(
     _stir(draft, slots, [slot for slot in calm if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
+    remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
+    if away:
+        filled = set(filled) - away
+        slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
     slots.course = course_of(service, len(filled))
     if judge(draft, service, slots.course, len(filled), slots.failed):
         return
@@ -183,9 +191,18 @@ def plan_service(
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
-    _update(draft, slots, len(filled), closed_slots(service, hosts))
+    if filled or not away:  # else its rollout would be done before any task has tried the new version
+        _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
-    forget_tasks(draft, draft.tasks_of(service.meta.id, planned), filled)
+    forget_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
+
+
+def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:
+    """A task whose slot belongs to another zone now no longer fits its host, and moves like any such task."""
+    for task in draft.tasks_of(service.meta.id, only):
+        zone = zone_of_slot(service.spec, task.slot)
+        if task.zone != zone and wanted(task) and task.slot <= service.spec.replicas and not draft.full:
+            draft.edit(task).zone = zone
 
 
 def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: Sorted[Serving]) -> Slots:

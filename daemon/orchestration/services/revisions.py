@@ -143,9 +143,10 @@ def plan_revert(
     after.CopyFrom(service)
     after.spec.CopyFrom(revision.spec)
     after.spec.replicas = service.spec.replicas
-    after.spec.ClearField("autoscale")
-    if service.spec.HasField("autoscale"):
-        after.spec.autoscale.CopyFrom(service.spec.autoscale)
+    for name in ("autoscale", "zones"):
+        after.spec.ClearField(name)
+        if service.spec.HasField(name):
+            getattr(after.spec, name).CopyFrom(getattr(service.spec, name))
     _keep_routes(service.spec, after.spec)
     after.spec.ClearField("export")  # as with routes: none that was ended comes back
     if service.spec.HasField("export"):

@@ -76,7 +76,7 @@ def test_a_worker_may_call_no_more_than_it_needs() -> None:
     found = {path for path, callers in paths() if Who.WORKER in callers and "grpc.health" not in path}
     asked = ("Session", "FindLeader", "RenewCertificate", "LeaveCluster", "ReadBlob", "FindBlobs", "ReadTaskFiles")
     claims = ("RenewClaims", "Promise", "ListPoints", "WriteCopy")
-    others = ("ReadProxySecrets", "ReturnRevocations", "KeepSummary", "CheckScraper")
+    others = ("ReadProxySecrets", "ReturnRevocations", "KeepSummary", "CheckScraper", "ListReadyTasks")
     assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, *claims, *others)}
 
 

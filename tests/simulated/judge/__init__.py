@@ -9,6 +9,7 @@ from tests.simulated.judge.budgets import Budgets
 from tests.simulated.judge.commands import Commands
 from tests.simulated.judge.endpoints import Endpoints
 from tests.simulated.judge.holders import Holders
+from tests.simulated.judge.kept import Kept
 from tests.simulated.judge.migrations import Migrations
 from tests.simulated.judge.record import Record, Rule
 
@@ -22,8 +23,9 @@ class Judge:
     def __init__(self, cluster: Cluster) -> None:
         self._record = record = Record(cluster)
         self.checks = record.checks
+        self.running = record.running
         self.commands = Commands(record)
-        for rules in (Endpoints, Holders, Budgets, Migrations):
+        for rules in (Endpoints, Holders, Budgets, Migrations, Kept):
             rules(record)
 
     def waive(self, rule: Rule) -> None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from cli.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from daemon.state.services import follows_hosts, is_job
-from daemon.state.tasks import ended, wanted
+from daemon.state.tasks import ended, kept, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -123,6 +123,9 @@ class Commands:
             own = [life for life in lives.values() if life.task.service_id == service.meta.id]
             done = runs and runs[-1].wanted <= sum(each.succeeded and each.task.run == runs[-1].number for each in own)
             return "" if done or service.spec.HasField("schedule") else "has not completed"
+        away = {task.slot for task in tasks if kept(task)}
+        if away and all(task.slot in away for task in tasks if wanted(task)):
+            return ""  # its rollout begins when a host is back
         if rollout.generation == service.generation and rollout.state != Rollout.STATE_DONE:
             return "has an unfinished rollout"
         if rollout.generation == service.generation and (rollout.failed_slots or service.HasField("traffic")):
@@ -131,6 +134,7 @@ class Commands:
             return "still has old tasks"
         slots = {task.slot for task in tasks if wanted(task)}
         slots = slots if follows_hosts(service.spec) else set(range(1, service.spec.replicas + 1))
+        slots -= away
         for task in tasks:
             life = lives.get(task.meta.id)
             if life is None or task.generation != service.generation:
@@ -159,12 +163,12 @@ class Commands:
             self._record.check(Rule.WORDS, true, f"exit {code} says that {app}/{name} {words}, which is not so")
 
     def _check_kept(self, moments: list[Moment], app: str, name: str) -> None:
-        kept = any(
+        stays = any(
             all(task.generation != service.generation for task in tasks if task.status.started_unix_ms)
             for moment in self._recent(moments)
             for service, tasks in moment.of(app, name)
         )
-        self._record.check(Rule.WORDS, kept, f"{app}/{name} is said to keep its version, and a new task has started")
+        self._record.check(Rule.WORDS, stays, f"{app}/{name} is said to keep its version, and a new task has started")
 
     def _has_failed(self, service: objects.Service, tasks: list[objects.Task]) -> bool:
         """A container of it ended unasked, or a task could not start, was unhealthy or lost, or a run was too slow."""

@@ -32,6 +32,7 @@ class Rule(enum.StrEnum):
     PARALLELISM = "update parallelism"
     ORDER = "update order"
     MIGRATION = "migration first"
+    KEPT = "kept tasks stay"
     WORDS = "truthful commands"
     CONVERGENCE = "convergence"
 

@@ -1,0 +1,1 @@
+"""What a host does by itself while it has no leader."""

@@ -1,0 +1,97 @@
+"""Fields for services in several zones: `x-fairway.on_disconnect` and `x-fairway.replicas_per_zone`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from proto import objects_pb2 as objects
+from proto.zones_pb2 import ON_DISCONNECT_KEEP, ON_DISCONNECT_REPLACE
+from spec.kinds import Choice, Integer, Own, entries
+from spec.placement import FOLLOWING, REPLICAS_MAX
+from spec.problems import At
+from spec.rollout import JOBS
+from spec.table import Field
+
+ZONES_MAX = 1_000
+ZONE_CHARACTERS_MAX = 255
+_COUNT = Integer(0, REPLICAS_MAX)
+
+
+def is_kept(spec: objects.ServiceSpec) -> bool:
+    """Its tasks stay on a host that is cut off."""
+    return spec.on_disconnect == ON_DISCONNECT_KEEP
+
+
+def _owner(spec: objects.ServiceSpec) -> str:
+    container = spec.container
+    return container.sharing.processes or container.sharing.ipc or container.network_of
+
+
+def _check_kept(whole: Any, at: At) -> None:
+    """Volumes with leases are refused by the leader, which knows those of other apps too."""
+    spec = whole.spec
+    if not is_kept(spec):
+        return
+    if spec.kind in JOBS:
+        at.refuse("cannot be keep for a job: only the leader counts its runs")
+    if spec.floating_addresses:
+        at.refuse("cannot be keep with a floating address, which a host that is cut off has to give up")
+    if _owner(spec) or any(_owner(other) == whole.name for other in whole.app.services.values()):
+        at.refuse("cannot be keep for services that share a network, processes or IPC: the leader restarts those")
+
+
+def _fill_counts(value: Any, zones: Any, at: At) -> None:
+    said = entries(value, at)
+    if not said:
+        at.refuse("names no zone; write it like {home: 1, cloud: 2}")
+    for zone, count in said.items():
+        try:
+            zones.counts[zone] = _COUNT.parse(count)
+        except ValueError as error:
+            at[zone].refuse(str(error))
+
+
+def _check_counts(whole: Any, at: At) -> None:
+    spec, counts = whole.spec, whole.spec.zones.counts
+    if len(counts) > ZONES_MAX:
+        at.refuse(f"has {len(counts)} zones; the limit is {ZONES_MAX}")
+    elif not all(0 < len(zone) <= ZONE_CHARACTERS_MAX and zone.isprintable() for zone in counts):
+        at.refuse("has a name that no zone can have")
+    elif spec.kind in FOLLOWING or spec.kind in JOBS:
+        at.refuse("is only for replicated services")
+    elif spec.HasField("autoscale"):
+        at.refuse("cannot be combined with autoscale")
+    elif (total := sum(counts.values())) > REPLICAS_MAX:
+        at.refuse(f"adds up to {total} replicas; the limit is {REPLICAS_MAX}")
+    elif total != spec.replicas:
+        at.refuse(f"adds up to {total}, and deploy.replicas is {spec.replicas}; remove deploy.replicas")
+
+
+def counts_text(counts: Mapping[str, int]) -> str:
+    """ "cloud 2, home 1" """
+    return ", ".join(f"{zone} {counts[zone]}" for zone in sorted(counts))
+
+
+def settle_zones(spec: objects.ServiceSpec, replicas_said: bool) -> None:
+    if spec.zones.counts and not replicas_said and spec.kind not in FOLLOWING:
+        spec.replicas = min(sum(spec.zones.counts.values()), REPLICAS_MAX)
+
+
+ZONES = (
+    Field(
+        "x-fairway.on_disconnect",
+        "on_disconnect",
+        Choice({"replace": ON_DISCONNECT_REPLACE, "keep": ON_DISCONNECT_KEEP}),
+        "`keep`: tasks stay on a host that is [cut off](sites.md#a-site-that-is-cut-off). By default, `replace`",
+        rule=_check_kept,
+    ),
+    Field(
+        "x-fairway.replicas_per_zone",
+        "zones.counts",
+        Own(_fill_counts, words=counts_text, schema={"type": "object", "additionalProperties": Integer.schema}),
+        "Number of tasks [in each zone](sites.md#a-site-that-is-cut-off), such as `{home: 1, cloud: 2}`",
+        restarts=False,
+        rule=_check_counts,
+    ),
+)
