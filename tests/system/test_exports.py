@@ -28,7 +28,7 @@ def shop(region: str) -> str:
 
 
 def test_calls_failover_and_removal(tmp_path: Path) -> None:
-    with make_lab(sites="eu/fra=public,us/nyc=nat", delay_ms=40) as lab:
+    with make_lab(sites="eu/fra=public,us/nyc=public", delay_ms=40) as lab:
         both = Cluster(lab, tmp_path)
 
         def called(name: str, host: str = EU) -> str:
