@@ -1679,6 +1679,7 @@ class JoinReply(_message.Message):
     CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     ROSTER_FIELD_NUMBER: _builtins.int
+    TRY_AGAIN_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     EXCHANGE_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
@@ -1692,6 +1693,8 @@ class JoinReply(_message.Message):
     """raft starts on this host"""
     cluster_key: _builtins.bytes
     """unseals the CA's key; voters only"""
+    try_again: _builtins.bool
+    """the error may pass within seconds, as during an election"""
     removed: _builtins.bool
     """by the leader, to a request without a token: the host is no node any more"""
     @_builtins.property
@@ -1718,13 +1721,14 @@ class JoinReply(_message.Message):
         cluster_key: _builtins.bytes = ...,
         nodes: _abc.Iterable[_nodes_pb2.Node] | None = ...,
         roster: _paths_pb2.SiteRoster | None = ...,
+        try_again: _builtins.bool = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         exchange: _accounts_api_pb2.ExchangeReply | None = ...,
         removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["exchange", b"exchange", "roster", b"roster"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "exchange", b"exchange", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "roster", b"roster", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "exchange", b"exchange", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "roster", b"roster", "try_again", b"try_again", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

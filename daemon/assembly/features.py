@@ -208,7 +208,8 @@ def joining(parts: Parts) -> Iterator[Feature]:
         return parts.paths.address_of(node.meta.id, node.address)
 
     def place() -> LeaderPlace | None:
-        leader = voter.leader()
+        # A learner hears from consensus only when there are new entries, so its session must say who leads.
+        leader = voter.leader() or parts.link.other_leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None

@@ -64,6 +64,11 @@ class LeaderLink:
         """By consensus, else by the session."""
         return self._known() or (self.connection.leader if self.connection.connected else None)
 
+    def other_leader(self) -> Leader | None:
+        """As `leader`, but never this host: its session may outlast its majority."""
+        leader = self.leader()
+        return leader if leader is not None and leader.node_id != self._node_id else None
+
     def leader_moved(self, place: Leader) -> None:
         """Only the leader of the session is believed, or any host could take its place."""
         if self.connection.leader is not None and self.connection.leader.node_id == place.node_id:

@@ -29,6 +29,11 @@ from proto.rules.paths import AddressOf, as_given
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves
+ELECTION_WAIT_S_MAX, ELECTION_PAUSE_S = 10.0, 1.0
+
+
+class _NotNow(Refused):
+    """The cluster has answered, but has no leader to decide."""
 
 
 async def join_cluster(
@@ -51,7 +56,15 @@ async def join_cluster(
     message.token_id, message.token_secret = token.token_id, token.secret
     message.certificate_request_pem = certificate_request_pem(key)
     message.site_key = public_site_key(key)
-    reply, greeting = await ask(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
+    until_s = trio.current_time() + ELECTION_WAIT_S_MAX
+    while True:
+        try:
+            reply, greeting = await ask(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
+            break
+        except _NotNow:
+            if trio.current_time() >= until_s:
+                raise
+        await trio.sleep(ELECTION_PAUSE_S)
     try:
         certificate = certificates.load_certificate(reply.certificate_pem)
         membership = _membership(reply, message)
@@ -148,7 +161,8 @@ async def ask(
     if reply.removed:
         raise removal()
     if reply.error:
-        raise Refused(f"the cluster did not let this host in: {reply.error}", Kind.NOT_POSSIBLE)
+        refusal = _NotNow if reply.try_again else Refused
+        raise refusal(f"the cluster did not let this host in: {reply.error}", Kind.NOT_POSSIBLE)
     return reply, greeting
 
 

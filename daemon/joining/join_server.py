@@ -190,7 +190,7 @@ class JoinServer:
         if request.HasField("exchange"):
             reply = host_pb2.JoinReply(exchange=await self._exchange(request.exchange, address, problem))
         elif problem:
-            reply = self._renew_alone(request) or host_pb2.JoinReply(error=problem)
+            reply = self._renew_alone(request) or host_pb2.JoinReply(error=problem, try_again=True)
         else:
             reply = await self._reply(request, address)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000):
@@ -228,7 +228,8 @@ class JoinServer:
             if refused.kind is Kind.DENIED:
                 self._wrong_tokens.note(address, trio.current_time() * 1000)
             self._log(address, "%s (%r) was not let in: %s", address, request.name[:64], refused.message)
-            return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused))
+            passes = refused.kind is Kind.UNAVAILABLE
+            return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused), try_again=passes)
         except trio.TooSlowError:
             return host_pb2.JoinReply(error="the cluster did not commit the new host in time; try again")
 

@@ -208,7 +208,10 @@ def test_a_voter_that_does_not_lead_relays(tmp_path: Path) -> None:
         (LeaderPlace("0" * 26, "localhost", 1), "cannot be reached from here"),
     ],
 )
-def test_without_a_leader_in_reach_the_host_is_told(tmp_path: Path, place: LeaderPlace | None, words: str) -> None:
+def test_without_a_leader_in_reach_the_host_is_told(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: LeaderPlace | None, words: str
+) -> None:
+    monkeypatch.setattr("daemon.joining.join_client.ELECTION_WAIT_S_MAX", 0)
     cluster = SmallCluster(tmp_path / "first")
 
     async def main() -> None:
