@@ -8,8 +8,10 @@ hold one for long.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from ipaddress import ip_address
 
+from daemon.state import constraints
 from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
 from daemon.state.draft import Draft
 from daemon.state.leases import FLOATING_PREFIX
@@ -17,6 +19,9 @@ from daemon.state.routes import serves_ingress
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.paths import is_stretched, zone_of
+
+HostTest = Callable[[objects.Node], bool]
 
 
 def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
@@ -33,17 +38,22 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     for address in sorted(held.keys() - wanted.keys()):
         draft.delete(held[address])
     counts = Counter(held[address].holder_id for address in held.keys() & wanted.keys())
+    stretched = any(map(is_stretched, draft.store.table(objects.Cluster)))
     for address in sorted(wanted):
         lease = held.get(address)
-        services = filter(None, (draft.store.get(objects.Service, each) for each in wanted[address]))
+        services = list(filter(None, (draft.store.get(objects.Service, each) for each in wanted[address])))
         routed = any(each.spec.http.routes for each in services)
         holder = nodes.get(lease.holder_id) if lease is not None else None
-        if address in of_cluster:
-            able = _best_for_cluster(draft, of_cluster[address], holder)
-        elif holder is not None and _fit(holder, routed):
-            continue
+        if (own := of_cluster.get(address)) is not None:
+            allowed = allowed_hosts(own)
+            in_site = _anywhere if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
+            able = _best_for_cluster(draft, allowed, in_site, holder)
         else:
-            able = [node_id for node_id, node in nodes.items() if _fit(node, routed)]
+            needed = [text for each in services for text in each.spec.constraints]
+            in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
+            if holder is not None and _fit(holder, routed) and in_site(holder):
+                continue
+            able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
         if not able or (holder is not None and holder.meta.id in able):
             continue
         ready = _ready_tasks(draft, wanted[address])
@@ -57,13 +67,41 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
             draft.create(fresh)
 
 
-def _best_for_cluster(draft: Draft, address: ClusterAddress, holder: objects.Node | None) -> list[str]:
+def _anywhere(_node: objects.Node) -> bool:
+    return True
+
+
+def _site_of(
+    address: str, holder: objects.Node | None, nodes: Mapping[str, objects.Node], needed: Iterable[str]
+) -> HostTest:
+    """ARP moves an address inside one site only, even if others have the same range. Of the sites with a host that
+    meets the constraints `needed`, that is the holder's; at first, those whose addresses are most like it."""
+    parsed = constraints.parse_all(needed)
+    hosts = [node for node in nodes.values() if all(each.allows(node) for each in parsed)] or list(nodes.values())
+    if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
+        zones = {zone_of(holder)}
+    else:
+        alike = [(_shared_bits(address, node.address), zone_of(node)) for node in hosts]
+        most = max((bits for bits, _ in alike), default=0)
+        zones = {zone for bits, zone in alike if bits == most}
+    return lambda node: zone_of(node) in zones
+
+
+def _shared_bits(one: str, other: str) -> int:
+    """Of their common prefix, up to the length that a LAN's usually has."""
+    if not other or (":" in one) != (":" in other):
+        return 0
+    bits, lan_bits = (128, 64) if ":" in one else (32, 24)
+    return min(bits - (int(ip_address(one)) ^ int(ip_address(other))).bit_length(), lan_bits)
+
+
+def _best_for_cluster(draft: Draft, allowed: HostTest, in_site: HostTest, holder: objects.Node | None) -> list[str]:
     """Only voters serve the API. Where no host serves both that and ingress, ingress comes first."""
-    allowed, table = allowed_hosts(address), draft.store.table(objects.Node)
+    table = draft.store.table(objects.Node)
     for kind in (_serves_both, _serves_routes, _serves_api):
-        if holder is not None and kind(holder) and allowed(holder):
+        if holder is not None and kind(holder) and allowed(holder) and in_site(holder):
             return [holder.meta.id]
-        if found := [node.meta.id for node in table.where(kind) if allowed(node)]:
+        if found := [node.meta.id for node in table.where(kind) if allowed(node) and in_site(node)]:
             return found
     return []
 
