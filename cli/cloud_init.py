@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto.rules.join_addresses import LAN, TOKEN_FILE_DEFAULT
+from proto.rules.paths import AUTOMATIC
 
 _PACKAGE = re.compile(r"(?P<url>(?P<scheme>https?)://[!\"$-~]+)(?:#sha256=(?P<digest>[0-9a-fA-F]{64}))?")
 _DOWNLOADED = "/var/cache/apt/archives/fairway.deb"
@@ -28,11 +29,15 @@ def install_steps(package: str) -> list[str]:
     ]
 
 
-def cloud_config(token: str, addresses: Sequence[str], install: Sequence[str], *, voter: bool, expires: str) -> str:
-    """Without `install`, the machine's image must have Fairway."""
+def cloud_config(
+    token: str, addresses: Sequence[str], install: Sequence[str], *, voter: bool, expires: str, public: bool = False
+) -> str:
+    """Without `install`, the machine's image must have Fairway. `public`: the host needs a public address."""
     settings = f'[join]\naddresses = {_quoted(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
     if voter and LAN in addresses:
         settings += "announce = true\n"
+    if public:
+        settings += f'[host]\npublic_address = "{AUTOMATIC}"\n'
     lines = [
         "#cloud-config",
         f"# Joins a Fairway cluster as a {'voter' if voter else 'worker'}. Keep it secret: it holds a token, which is",

@@ -7,7 +7,7 @@ import time
 
 from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import SITES_LEVEL, TOKEN_LIMITS_LEVEL, require_level
 from cli.moments import option_duration_ms
@@ -15,7 +15,7 @@ from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.rules.addresses import place_text
 from proto.rules.join_addresses import entries_error
-from proto.rules.paths import address_from, is_stretched
+from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
 from spec.http.service import INGRESS_LABEL
 
 _ASKED = "create a token"
@@ -35,13 +35,18 @@ def create(options: argparse.Namespace) -> int:
         require_level(cluster, _ASKED, TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
     if request.remove_after_ms:
         require_level(cluster, _ASKED, SITES_LEVEL, "tokens with --remove-after")
-    addresses = options.address or (_voter_addresses(cluster) if options.cloud_init else [])
+    addresses, public = options.address, False
+    if options.cloud_init:
+        about = cluster.read(_ASKED).GetCluster(control_pb2.GetClusterRequest())
+        addresses, public = addresses or _voter_addresses(about), _needs_public_address(about, request)
     reply = cluster.ask(_ASKED).CreateToken(request)
     _warn(options, reply.token)
     printed = {}
     if options.cloud_init:
         voter, expires = request.role == objects_pb2.NODE_ROLE_VOTER, words.timestamp(reply.token.expires_unix_ms)
-        printed["cloud_init"] = cloud_config(reply.text, addresses, install, voter=voter, expires=expires)
+        printed["cloud_init"] = cloud_config(
+            reply.text, addresses, install, voter=voter, expires=expires, public=public
+        )
     if options.output == "json":
         output.print_json({**output.plain(reply), **printed})
     elif options.cloud_init:
@@ -70,8 +75,20 @@ def _request(options: argparse.Namespace) -> control_pb2.CreateTokenRequest:
     )
 
 
-def _voter_addresses(cluster: Cluster) -> list[str]:
-    reply = cluster.read(_ASKED).GetCluster(control_pb2.GetClusterRequest())
+def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_pb2.CreateTokenRequest) -> bool:
+    """Workers dial out, also from behind a gateway that they share. Raises CommandFailed where no host could join."""
+    if not is_stretched(reply.cluster):
+        return False
+    zone = request.labels.get(ZONE_LABEL, "")
+    voters = (node for node in reply.nodes if node.role == objects_pb2.NODE_ROLE_VOTER)
+    public = request.role == objects_pb2.NODE_ROLE_VOTER and any(zone_of(node) != zone for node in voters)
+    if not zone and (public or all(map(zone_of, reply.nodes))):
+        problem = f"the cluster has several sites, so new hosts need a zone: add --label {ZONE_LABEL}=NAME"
+        raise CommandFailed(_ASKED, problem, EXIT_USAGE)
+    return public
+
+
+def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
     voters = sorted((node for node in reply.nodes if node.meta.id in reply.voters), key=lambda node: node.meta.name)
     found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
     addresses = [place_text(host, port) if port else host for host, port in found if host]
