@@ -61,8 +61,8 @@ def check_sites(sites: Sequence[Site]) -> None:
 
 
 def public_prefix(number: int) -> str:
-    """The first three bytes of a site's addresses on the lab's internet, which is the benchmark range of RFC 2544."""
-    return f"198.18.{number}"
+    """The first three bytes of a site's addresses on the lab's internet, which no real host has (RFC 1112, class E)."""
+    return f"240.0.{number}"
 
 
 def lan_prefix(kind: str, number: int) -> str:

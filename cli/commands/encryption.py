@@ -12,6 +12,7 @@ from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from proto.rules.paths import inner_pool_clash
 
 ENCRYPTIONS = {
     "none": objects_pb2.ENCRYPTION_NONE,
@@ -51,6 +52,10 @@ def _update(
 ) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
+    if request.encryption == objects_pb2.ENCRYPTION_WIREGUARD:
+        nodes = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).nodes
+        if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
+            output.warn(f"{clash}; other hosts may no longer reach it")
     reply = cluster.ask(asked).UpdateEncryption(request)
     if not options.detach:
         try:

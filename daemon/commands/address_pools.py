@@ -12,11 +12,12 @@ from ipaddress import IPv4Network, ip_network
 
 from daemon.errors import Kind, Refused
 from daemon.identity.address_pools import Reached, network_text
-from daemon.identity.network_settings import INNER_POOL, read_pool
+from daemon.identity.network_settings import read_pool
 from daemon.state.leases import FLOATING_PREFIX, block_count
 from daemon.state.level import require_level
 from proto import objects_pb2 as objects
 from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
+from proto.rules.paths import INNER_POOL
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder

@@ -11,6 +11,7 @@ from itertools import combinations
 from daemon.errors import Kind, Refused
 from daemon.identity.address_pools import HOST_POOL, Reached, cut_off, free_pools, network_text
 from proto import objects_pb2 as objects
+from proto.rules.paths import INNER_POOL
 
 HOST_PREFIX_BITS = 24
 VXLAN_ID = 4242
@@ -22,8 +23,6 @@ _TRUSTED_MAX = 64
 NO_IPV6 = "none"
 _IPV6_PREFIX_BITS = 96  # and then the 32 bits of an IPv4 address
 _DOMAIN = re.compile(r"(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
-
-INNER_POOL = "198.18.0.0/16"  # net/overlay/wireguard_plan.py; encryption may be turned on later
 
 Network = ipaddress.IPv4Network
 

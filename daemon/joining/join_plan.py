@@ -24,6 +24,7 @@ from daemon.paths import rules_plan as rules
 from daemon.paths.roster import stored_roster
 from proto import host_pb2
 from proto import objects_pb2 as objects
+from proto.rules.paths import inner_pool_clash
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.http.service import INGRESS_LABEL
@@ -117,6 +118,9 @@ def plan_join(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
         for network, pool in partly_hidden(_pools(cluster), about.routes)
     )
+    encrypts = cluster.network.encryption == objects.ENCRYPTION_WIREGUARD
+    if encrypts and (clash := inner_pool_clash(node.meta.name, node.address)):
+        reply.warnings.append(f"{clash}; other hosts may not reach it")
     if left_out:
         reply.warnings.append(
             "workers of a strict cluster serve no routes and get none of their keys; to change that, run "

@@ -18,6 +18,7 @@ from proto.rules.paths import (
     SITE_POOL,
     SITE_PORT,
     ZONE_LABEL,
+    inner_pool_clash,
     is_stretched,
     public_place,
     read_public_place,
@@ -148,6 +149,8 @@ def _check_public(store: Store, cluster: objects.Cluster, node: objects.Node) ->
         raise Refused(f"the public address {node.public_address} must be an IPv{version} address, as {node.address} is")
     check_outside_pools(cluster.network, node.public_address)
     _check_outside_tunnel(node.meta.name, node.public_address)
+    if clash := inner_pool_clash(node.meta.name, node.public_address):
+        raise Refused(clash, Kind.CONFLICT)
     for other in store.table(objects.Node).grouped(_public_address, node.public_address):
         if other.meta.id != node.meta.id and (other.public_port or SITE_PORT) == (node.public_port or SITE_PORT):
             raise Refused(

@@ -16,10 +16,10 @@ from typing import NamedTuple
 from net.addresses import wireguard_interfaces
 from net.model import DesiredNetwork, Encryption, Host
 from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, TABLE_MAIN, Route
+from proto.rules.paths import INNER_POOL, INNER_POOL_IPV6
 
 # Benchmarks' addresses (RFC 2544), which no network routes, and a ULA (RFC 4193): never seen outside of the devices.
-INNER_POOL, INNER_HALVES = "198.18.0.0/16", ("198.18.0.0/17", "198.18.128.0/17")
-INNER_POOL_IPV6 = "fdfa:6972:7761:7900::/112"
+INNER_HALVES = ("198.18.0.0/17", "198.18.128.0/17")
 INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113")
 
 # IP, UDP, WireGuard's header and its tag (https://www.wireguard.com/protocol/).

@@ -14,11 +14,13 @@ from functools import cache
 from ipaddress import ip_address
 
 from proto import objects_pb2 as objects
-from proto.rules.addresses import place_text
+from proto.rules.addresses import is_in, place_text
 
 ZONE_LABEL = "zone"
 # The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
 SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
+# The first half: inside of the devices that encrypt between hosts. Encryption may be turned on at any time.
+INNER_POOL, INNER_POOL_IPV6 = "198.18.0.0/16", "fdfa:6972:7761:7900::/112"
 SITE_PORT = 51873  # UDP
 AUTOMATIC = "auto"  # in place of a public address: the one that the join comes from
 
@@ -69,6 +71,14 @@ def site_address(node: objects.Node) -> str:
 def site_pool(address: str) -> str:
     """Of hosts whose addresses are of this one's family."""
     return SITE_POOL_IPV6 if ":" in address else SITE_POOL
+
+
+def inner_pool_clash(name: str, address: str) -> str:
+    """In words, where a host's address lies in the range of encryption; else empty."""
+    pool = INNER_POOL_IPV6 if ":" in address else INNER_POOL
+    if not address or not is_in(address, [pool]):
+        return ""
+    return f"{name} is at {address}, within {pool}, which encryption between hosts uses inside its devices"
 
 
 def public_place(node: objects.Node) -> str:

@@ -97,7 +97,7 @@ def test_routers_translate_as_their_kind_does(lab: Lab, ends: Sockets) -> None:
     assert is_lost(ends, "in-rented", "in-cloud", lab.address("in-cloud"))
     for sender in ("in-rented", "in-flat", "next-door", "in-office", "outside"):
         assert exchange(ends, sender, "in-cloud", lab.public_address("in-cloud")) == lab.public_address(sender)
-    assert exchange(ends, "in-cloud", "outside", lab.address("outside")) == "198.18.1.201"
+    assert exchange(ends, "in-cloud", "outside", lab.address("outside")) == "240.0.1.201"
     assert "192.168.1.11/24" in lab.run_in("host-1", ["ip", "address", "show", "eth0"]).stdout
 
 

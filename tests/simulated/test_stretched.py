@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
+from ruamel.yaml import YAML
 
+from daemon.config.file import load
 from proto import objects_pb2 as objects
 from proto.rules.paths import is_stretched
 from tests.simulated.site import APP, WEB, running
 from tests.simulated.stretched import HOME, NAT, form, join, new_host, place_options, relay_of
 from tests.simulated.volumes import replicated
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
 from tests.simulated.world.kernel.traffic import Load
 
 CLOUDS = [("a", NAT), ("b", NAT), ("c", NAT)]
@@ -104,6 +109,7 @@ def test_what_cannot_work_is_refused(empty: Cluster) -> None:
         ("worker", [*own, "--public-address", first.site.outside_address], "is the public address of host-1 already"),
         ("worker", [*own, "--public-address", "home.example"], "is not an IP address"),
         ("worker", [*own, "--public-address", "2001:db8::1"], "must be an IPv4 address"),
+        ("worker", [*own, "--public-address", "198.18.3.7"], "which encryption between hosts uses"),
         ("worker", [*own, "--public-address", "198.19.0.7"], "which the tunnel between sites uses"),
     ):
         assert words in join(empty, host, role, *options, ok=False).stderr
@@ -118,6 +124,74 @@ def test_what_cannot_work_is_refused(empty: Cluster) -> None:
     join(empty, other, "worker", *place_options(other)[:-1], "auto")
     assert empty.node(other).public_address == other.site.outside_address
     empty.wait_steady()
+
+
+def test_a_host_joins_through_an_idle_learner(empty: Cluster) -> None:
+    _, learner = form(empty, CLOUDS[:2], [])
+    host, token = new_host(empty, *HOMES[0]), empty.json("token", "create", "--role", "worker")["text"]
+    empty.sleep(10)
+    empty.fairway("join", learner.site.outside_address, "--token", token, *place_options(host), host=host)
+    empty.wait_steady()
+
+
+def test_a_join_waits_for_an_election(cluster: Cluster) -> None:
+    leader, token = cluster.wait_leader(), cluster.json("token", "create", "--role", "worker")["text"]
+    other, host = next(each for each in cluster.hosts if each is not leader), cluster.new_host()
+    cluster.wait(lambda: host.wires.listeners, "its daemon listens")
+    leader.cut_power()
+    cluster.fairway("join", other.address, "--token", token, host=host)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("role", "kind"), [("voter", NAT), ("worker", HOME)])
+def test_a_host_behind_nat_joins_by_the_cloud_init_file(empty: Cluster, role: str, kind: str) -> None:
+    form(empty, CLOUDS[:1], [])
+    create = ("token", "create", "--role", role, "--cloud-init")
+    assert "add --label zone=NAME" in empty.fairway(*create, ok=False).stderr
+    settings, token = YAML(typ="safe").load(empty.fairway(*create, "--label", "zone=b").stdout)["write_files"]
+    token_file, settings_file = empty.folder / "join-token", empty.folder / "settings"
+    token_file.touch(0o600)
+    token_file.write_text(token["content"])
+    settings_file.write_text(settings["content"])
+    config = load(settings_file)
+
+    def configure(host: Host) -> None:
+        own = replace(host.config.host, public_address=config.host.public_address)
+        host.config = replace(host.config, host=own, join=replace(config.join, token_file=token_file))
+
+    empty.on_host.append(configure)
+    host = new_host(empty, "b", kind)
+    empty.wait(lambda: (node := empty.node(host)) and node.state == objects.NODE_STATE_READY, "it is in", 30)
+    assert empty.node(host).public_address == (host.site.outside_address if kind == NAT else "")
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("of_cluster", [True, False])
+def test_a_floating_address_stays_in_its_site(empty: Cluster, of_cluster: bool) -> None:
+    ip, constraint = "192.168.1.50", "node.labels.zone != a"
+    _, first, second, office = form(empty, CLOUDS[:1], [HOMES[0], *HOMES])
+    if of_cluster:
+        empty.fairway("net", "address", "create", "front", "--ip", ip, "--constraint", constraint)
+    else:
+        empty.load_image()
+        service = {"image": "static-web:1", "ports": ["8080:8000"], "x-fairway": {"floating_addresses": [ip]}}
+        service["deploy"] = {"placement": {"constraints": [constraint]}}
+        empty.deploy(json.dumps({"name": "site", "services": {"web": service}}))
+
+    def holders() -> list[Host]:
+        return [host for host in empty.hosts if ip in host.kernel.floating]
+
+    for host in (first, second):
+        empty.wait(lambda host=host: holders() == [host], f"{host.name} holds it")
+        host.cut_power()
+    empty.sleep(20)
+    assert ip not in office.kernel.floating
+    first.power_on()
+    empty.wait(lambda: holders() == [first], "it is back", 30)
+
+
+def test_encryption_warns_of_hosts_in_its_range(single: Cluster) -> None:
+    assert "within 198.18.0.0/16" in single.fairway("net", "encryption", "set", "wireguard").stderr
 
 
 def test_zones_become_sites_only_once_every_voter_has_a_public_address(cluster: Cluster) -> None:

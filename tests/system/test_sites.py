@@ -45,6 +45,22 @@ services:
     volumes: ["data:/data"]
 volumes: {data: {}}
 """
+MESHED = f"""
+name: shop
+services:
+  api:
+    image: busybox:1
+    init: true
+    entrypoint: [sh, -c, "mkdir /www; echo {WORDS} >/www/index.html; httpd -f -p 8000 -h /www"]
+    deploy: {{placement: {{constraints: [node.labels.zone == office]}}}}
+    x-fairway: {{http: {{port: 8000, mesh: true, routes: [shop.test]}}}}
+  caller:
+    image: busybox:1
+    init: true
+    entrypoint: [sleep, infinity]
+    deploy: {{placement: {{constraints: [node.labels.zone == home]}}}}
+    x-fairway: {{http: {{mesh: true}}}}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -116,6 +132,22 @@ def test_a_volume_moves_from_one_home_to_another(sites: Cluster) -> None:
             sites.wait(lambda host=host: list(tasks_of(sites, "db/db")) == [host], f"the task runs on {host}")
         assert sites.fairway("exec", "db/db", "wc", "-c", "/data/file").stdout.split()[0] == str(FILE_BYTES)
     sites.let_go("db")
+
+
+def test_a_route_and_a_call_in_the_mesh_cross_sites(sites: Cluster) -> None:
+    def routed(host: str) -> str:
+        get = ["curl", "-sm5", "--noproxy", "*", "-H", "Host: shop.test", f"http://{sites.lab.address(host)}/"]
+        return sites.lab.run_in(host, get, check=False).stdout.strip()
+
+    def called() -> str:
+        get = ["timeout", "5", "wget", "-qO-", "http://api:8000/"]
+        return sites.fairway("exec", "shop/caller", "--", *get, ok=False).stdout.strip()
+
+    with only_encrypted(sites):
+        sites.deploy(MESHED)
+        sites.wait(lambda: routed(CLOUD) == routed(RENTED) == WORDS, "public hosts route to the office", 15)
+        sites.wait(lambda: called() == WORDS, "the home calls the office", 15)
+    sites.let_go("shop")
 
 
 def test_check_doctor_and_trace_explain_the_paths(sites: Cluster) -> None:
@@ -193,12 +225,12 @@ sys.stdin.read()"""
     sites.wait(lambda: fetches(sites, HOME, OFFICE), "the tunnel is back")
 
 
-def test_a_second_host_behind_the_same_router_joins(sites: Cluster) -> None:
+def test_a_second_host_behind_the_same_router_joins_through_the_learner(sites: Cluster) -> None:
     lab, token = sites.lab, sites.json("token", "create", "--role", "worker")["text"]
     host = lab.add_host(site="home")
     wait_for_daemon(lab.socket(host), host, lambda: None)
     with only_encrypted(sites):
-        sites.fairway("join", lab.public_address(CLOUD), "--token", token, "--label", "zone=home", host=host)
+        sites.fairway("join", lab.public_address(RENTED), "--token", token, "--label", "zone=home", host=host)
         sites.wait(lambda: fetches(sites, host, *HOSTS) and fetches(sites, OFFICE, HOME, host), "all reach all")
         sites.fairway("leave", "--force", host=host)
     assert "198.19." not in lab.run_in(host, ["ip", "route"]).stdout
@@ -216,10 +248,6 @@ def test_a_path_that_silently_drops_large_packets_is_measured(sites: Cluster) ->
 
 
 def test_encryption_between_hosts_runs_inside_of_the_tunnel(sites: Cluster) -> None:
-    # Unlike real ones, the lab's public addresses lie in the range that encryption uses inside its devices.
-    script = "set -- $(ip route show default); for n in 1 2 3 4; do ip route add 198.18.$n.0/24 via $3 metric 9; done"
-    for host in HOSTS:
-        sites.lab.run_in(host, ["sh", "-c", script])
     with only_encrypted(sites):
         sites.fairway("net", "encryption", "set", "wireguard")
         sites.wait(lambda: sites.json("net", "encryption", "status")["settled"], "hosts encrypt")
