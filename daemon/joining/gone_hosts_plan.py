@@ -6,6 +6,7 @@ from daemon.commands.nodes import plan_remove_node
 from daemon.errors import Refused
 from daemon.state.claims import whole_copies
 from daemon.state.cordons import comes_back
+from daemon.state.cut_off import cut_off_hosts
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -29,7 +30,7 @@ def why_kept(store: Store, node: objects.Node) -> str:
         home = store.get(objects.Node, volume.node_id)
         if home is None or home.state != objects.NODE_STATE_READY or volume.HasField("search") or volume.problem:
             return "it may hold the last copy of a volume"
-    return ""
+    return "its site may only be cut off" if node.meta.id in cut_off_hosts(store) else ""
 
 
 def plan_forget(store: Store, node_id: str, now_unix_ms: int) -> tuple[TransactionBuilder, bool]:

@@ -194,6 +194,20 @@ def test_neither_a_volumes_host_nor_a_jump_of_the_clock_leads_to_a_removal(singl
     wait_status(single, plain, "or was removed from it")
 
 
+@pytest.mark.release
+def test_no_host_of_a_site_with_kept_tasks_is_forgotten(single: Cluster) -> None:
+    give_token(single, "--remove-after", "1m", "--label", "zone=shop")
+    site = newcomer(single, labels=("till=yes",)), newcomer(single)
+    wait_in(single, *site)
+    single.load_image()
+    till = "{image: 'static-web:1', x-fairway: {on_disconnect: keep}, deploy: {placement: {constraints: [%s]}}}"
+    single.deploy(f"name: shop\nservices: {{till: {till % 'node.labels.till == yes'}}}")
+    single.links.partition(list(site))
+    single.sleep(90)
+    single.links.heal()
+    wait_in(single, *site)
+
+
 def test_token_create_warns_of_voters_and_never_removes_them(single: Cluster) -> None:
     unasked = single.fairway("token", "create", "-q")
     assert unasked.stdout.startswith("fairway-voter-") and "gets the cluster's key" in unasked.stderr
