@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import time
 from collections.abc import Callable
@@ -53,9 +54,7 @@ def _update(
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
     if request.encryption == objects_pb2.ENCRYPTION_WIREGUARD:
-        nodes = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).nodes
-        if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
-            output.warn(f"{clash}; other hosts may no longer reach it")
+        _warn_of_clash(cluster, asked)
     reply = cluster.ask(asked).UpdateEncryption(request)
     if not options.detach:
         try:
@@ -65,6 +64,14 @@ def _update(
             return EXIT_INTERRUPTED
     _show(options, reply)
     return EXIT_OK
+
+
+def _warn_of_clash(cluster: Cluster, asked: str) -> None:
+    """Not being able to list the hosts is no reason to refuse the change."""
+    with contextlib.suppress(CommandFailed):
+        nodes = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).nodes
+        if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
+            output.warn(f"{clash}; other hosts may no longer reach it")
 
 
 def _wait(
