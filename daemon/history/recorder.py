@@ -80,7 +80,6 @@ class HistoryRecorder:
 
     async def _send(self, keeper: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Until the keeper is up to date; returns where its summary ends."""
-        stub = self._peers.host(keeper.meta.id, keeper.address, keeper.api_port)
         first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
         kept_until = self._kept_until.get(keeper.meta.id, -1)
         for _ in range(SENDS_MAX):
@@ -92,6 +91,8 @@ class HistoryRecorder:
                     extracts.clear()
                     extracts[span] = await self._archive.with_own(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
+            # Only now: a channel may be closed during any wait.
+            stub = self._peers.host(keeper.meta.id, keeper.address, keeper.api_port)
             reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
             kept_until = reply.until_tick
         return kept_until
