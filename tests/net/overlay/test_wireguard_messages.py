@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -257,7 +257,9 @@ def test_in_a_large_cluster_only_hosts_with_endpoints_are_greeted(count: int, gr
     hosts = [replace(HOSTS[1], node_id=f"n{n}", ordinal=n, keys=((1, bytes([n]) * 32),)) for n in range(2, count + 1)]
     (device,) = devices_of(replace(small, hosts=(small.local, *hosts)), "fw", {"n7"})
     implementation = Mock()
-    with closing(WireGuard("fw", WireGuardKeys(tmp_path), tmp_path)) as wireguard:
+    with patch("net.overlay.wireguard.WireGuardLinks"):  # its sockets need root
+        wireguard = WireGuard("fw", WireGuardKeys(tmp_path), tmp_path)
+    with closing(wireguard):
         wireguard._tell(device, _Known(1, bytes(32), 9, implementation), in_use=True)
     told = [(peer, len(call.args) > 3) for call in implementation.set_peers.call_args_list for peer in call.args[1]]
     assert sorted(peer for peer, _ in told) == sorted(device.peers.values())
