@@ -26,10 +26,15 @@ def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
     return _warned(_read(lambda: model.load(paths, os.environ, choices)))
 
 
-def read_project(options: argparse.Namespace) -> project.Project:
+def read_project(options: argparse.Namespace, region: str = "") -> project.Project:
     """The app that the files of the command's COMPOSE options define together; warnings are printed."""
     choices = model.Choices(
-        options.name, options.profile, options.env_file, options.project_directory, readable=options.allow_read
+        options.name,
+        options.profile,
+        options.env_file,
+        options.project_directory,
+        readable=options.allow_read,
+        region=region,
     )
     read = _warned(_read(lambda: project.load([*options.file, *options.files], os.environ, choices)))
     options.about = read.spec.name

@@ -10,7 +10,7 @@ import grpc
 
 from cli import contexts
 from cli.connection import Cluster
-from cli.failure import CommandFailed
+from cli.failure import EXIT_USAGE, CommandFailed
 from cli.transport.targets import stored_target
 from proto.regions_api_pb2 import ListRegionsReply, ListRegionsRequest
 
@@ -29,6 +29,35 @@ def list_regions(cluster: Cluster) -> ListRegionsReply:
 def region_names(listed: ListRegionsReply) -> list[str]:
     """This one first."""
     return list(filter(None, (listed.name, *(each.meta.name for each in listed.regions))))
+
+
+def chosen_regions(text: str, listed: ListRegionsReply) -> list[str]:
+    """The names of `--regions`, in their order. Raises CommandFailed."""
+    known = region_names(listed)
+    if not known:
+        raise CommandFailed("--regions", "this cluster is not paired; see `fairway region invite --help`")
+    names = known if text == "all" and text not in known else [each.strip() for each in text.split(",")]
+    for name in names:
+        if name not in known:
+            raise CommandFailed("--regions", f"there is no region {name!r}; there are {', '.join(known)}", EXIT_USAGE)
+        if names.count(name) > 1:
+            raise CommandFailed("--regions", f"{name} is named twice", EXIT_USAGE)
+    return names
+
+
+@contextlib.contextmanager
+def named_failures(region: str) -> Iterator[None]:
+    """Puts the region before a failure. It loses its cause, since advice about rights would be for this region."""
+    try:
+        yield
+    except CommandFailed as failure:
+        asked = ": ".join(filter(None, (f"region {region}", failure.asked)))
+        raise CommandFailed(asked, failure.message, failure.exit_code) from None
+
+
+def is_not_found(failure: CommandFailed) -> bool:
+    cause = failure.__cause__
+    return isinstance(cause, grpc.RpcError) and cause.code() is grpc.StatusCode.NOT_FOUND
 
 
 @contextlib.contextmanager

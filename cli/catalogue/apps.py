@@ -17,6 +17,7 @@ from cli.catalogue.command import (
     accepted,
     flag,
     option,
+    regions,
     repeated,
 )
 
@@ -38,6 +39,7 @@ APPS: tuple[Command, ...] = (
             "fairway deploy compose.yaml",
             "fairway deploy compose.yaml --name shop --detach",
             "fairway deploy -f compose.yaml -f production.yaml --profile metrics",
+            "fairway deploy --regions eu,us --rollback",
             "envsubst < shop.yaml | fairway deploy -f - --name shop",
         ),
         (
@@ -66,6 +68,8 @@ APPS: tuple[Command, ...] = (
                 default="",
                 help="how long new tasks must stay ready (default: 3s; 1s if a port answers; 0s with a health check)",
             ),
+            regions("deploy:deploy", "deploy to these regions in turn, each with its compose.REGION.yaml"),
+            flag("--rollback", help="with --regions: after a failure, roll back the regions that were changed"),
             accepted("--prune", "--remove-orphans"),
             OUTPUT,
         ),
@@ -75,7 +79,7 @@ APPS: tuple[Command, ...] = (
         "cli.commands.deploy:plan",
         "Show what a deploy would change.",
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
-        (*COMPOSE, OUTPUT),
+        (*COMPOSE, regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"), OUTPUT),
     ),
     Command(
         "config",

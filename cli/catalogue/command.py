@@ -46,6 +46,23 @@ class OneName(argparse.Action):
         setattr(namespace, self.dest, value)
 
 
+class _InRegions(argparse.Action):
+    """Has the function in `const` run in place of the command's own."""
+
+    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+        if not value or getattr(namespace, self.dest, None) not in (None, value):
+            parser.error(f"{option_string} takes one list of names, such as eu,us")
+        namespace.run = self.const
+        setattr(namespace, self.dest, value)
+
+
+def regions(run: str, help: str) -> Option:
+    """`run`: "module:function" in cli/commands/regional."""
+    return option(
+        "--regions", metavar="NAME,...|all", action=_InRegions, const=f"cli.commands.regional.{run}", help=help
+    )
+
+
 def option(*names: str, also: tuple[str, ...] = (), offered: tuple[str, ...] = (), **settings: Any) -> Option:
     return Option(names, settings, also, offered)
 

@@ -13,6 +13,7 @@ from cli.catalogue.command import (
     accepted,
     flag,
     option,
+    regions,
     repeated,
 )
 
@@ -57,6 +58,7 @@ IMAGES: tuple[Command, ...] = (
         (
             option("file", metavar="FILE", help="tar archive, or - for standard input"),
             option("--name", default="", help="image name (default: the name in the archive)"),
+            regions("loading:load", "load it into these regions"),
             OUTPUT,
         ),
     ),

@@ -13,7 +13,7 @@ from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import (
     DATA_LEVEL,
     FILES_LEVEL,
@@ -47,25 +47,28 @@ _MARKS = {
 
 
 def deploy(options: argparse.Namespace) -> int:
+    if getattr(options, "rollback", False):
+        message = "it needs --regions; in one cluster, set update_config.failure_action to rollback"
+        raise CommandFailed("--rollback", message, EXIT_USAGE)
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
-    project, request = _request(options)
+    project, request = read_request(options)
     name = request.app.name
     cluster = connect(options)
-    _require_files_known(cluster, f"deploy {name}", request.app)
+    require_files_known(cluster, f"deploy {name}", request.app)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
-    _ship(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
+    ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
     wishes = Wishes(options.builder)
     built = build_missing(project.model, request.app, cluster, stream, When(options.build), wishes)
     services = request.app.services.values()
     pull_for(cluster, services, stream, policy=options.pull, leave_missing=options.detach, built=built)
     request.take_over = options.take_over
-    reply = _send(cluster, project, request)
+    reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
         request.take_over, request.request_id = True, secrets.token_hex(13)
-        reply = _send(cluster, project, request)
+        reply = send(cluster, project, request)
     if as_json:
         output.print_json(output.plain(reply))
     else:
@@ -74,8 +77,15 @@ def deploy(options: argparse.Namespace) -> int:
         output.warn(warning)
     if options.detach:
         return EXIT_OK
+    return following_of(request, reply, settle_ms).follow(cluster, timeout_ms, Live(stream), f"Deployed {name}")
+
+
+def following_of(
+    request: control_pb2.DeployAppRequest, reply: control_pb2.DeployAppReply, settle_ms: int | None
+) -> Following:
+    name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    following = Following(
+    return Following(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
         reply.revision,
@@ -84,17 +94,16 @@ def deploy(options: argparse.Namespace) -> int:
         reply.app.generation,
         settle_ms / 1000 if settle_ms is not None else None,
     )
-    return following.follow(cluster, timeout_ms, Live(stream), f"Deployed {name}")
 
 
-def _send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
+def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
-    with _with_line(project):
+    with with_line(project):
         return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(request)
 
 
 @contextlib.contextmanager
-def _with_line(project: Project) -> Iterator[None]:
+def with_line(project: Project) -> Iterator[None]:
     """Adds file and line to a refusal that names a key."""
     try:
         yield
@@ -106,13 +115,13 @@ def _with_line(project: Project) -> Iterator[None]:
 
 
 def plan(options: argparse.Namespace) -> int:
-    project, request = _request(options)
+    project, request = read_request(options)
     cluster = connect(options)
-    _require_files_known(cluster, f"plan {request.app.name}", request.app)
+    require_files_known(cluster, f"plan {request.app.name}", request.app)
     stream = sys.stderr if options.output == "json" else sys.stdout
-    _ship(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
+    ship_files(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
     request.images_to_build.extend(images_to_build(project.model, request.app, cluster))
-    with _with_line(project):
+    with with_line(project):
         reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -125,7 +134,7 @@ def plan(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec) -> None:
+def require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec) -> None:
     """A leader of an older build would pass over secrets and configs, and start tasks without them."""
     if any(spec.container.files for spec in app.services.values()):
         require_level(cluster, asked, FILES_LEVEL, "secrets and configs")
@@ -150,13 +159,13 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, SITES_LEVEL, "exports and policies for other regions")
 
 
-def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:
-    project = read_project(options)
+def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project, control_pb2.DeployAppRequest]:
+    project = read_project(options, region)
     origin = origin_of(project.folder, project.named)
     return project, control_pb2.DeployAppRequest(app=project.spec, request_id=secrets.token_hex(13), origin=origin)
 
 
-def _ship(
+def ship_files(
     cluster: Cluster, asked: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
 ) -> None:
     """Settles the mounts of the project's own files, and says what each of them is."""

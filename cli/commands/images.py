@@ -36,7 +36,7 @@ def pull(options: argparse.Namespace) -> int:
 
 
 def load(options: argparse.Namespace) -> int:
-    with _opened(options.file) as file:
+    with opened(options.file) as file:
         chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
         return _give(options, f"load the image {options.file}", f"read {options.file}", chunks, options.name)
 
@@ -66,7 +66,7 @@ def _give(options: argparse.Namespace, asked: str, reading: str, chunks: Iterato
 
 
 @contextlib.contextmanager
-def _opened(path: str) -> Iterator[BinaryIO]:
+def opened(path: str) -> Iterator[BinaryIO]:
     if path == "-":
         if sys.stdin.isatty():
             raise CommandFailed("load the image", "pipe an archive into standard input", EXIT_USAGE)

@@ -74,6 +74,21 @@ def find(
     return Found(paths, folder, variables)
 
 
+def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:
+    """NAME.REGION.yaml or .yml beside each NAME.yaml, in the order of `paths`."""
+    given, found = [joined(here, each) for each in paths if each != STANDARD_INPUT], []
+    for path in map(Path, given if region else ()):
+        endings = dict.fromkeys((path.suffix, ".yaml", ".yml"))
+        beside = (path.with_name(f"{path.stem}.{region}{ending}") for ending in endings)
+        names = [str(each) for each in beside if os.path.lexists(each)]
+        for other in names[1:]:
+            findings.warn(Place(other, 0), (), f"is not read: {Path(names[0]).name} is beside it")
+        if names and names[0] not in (*given, *found):
+            findings.may_read(names[0], Place(names[0].removeprefix(here + os.sep), 0), ())
+            found.append(names[0])
+    return found
+
+
 def _folder_of(paths: Sequence[str], here: str) -> str:
     first = next((each for each in paths if each != STANDARD_INPUT), "")
     return folder_of(joined(here, first)) if first else here

@@ -40,6 +40,7 @@ class Choices:
     keeps_problems: bool = False  # where there is something to read all the same: `refuse` raises them with others
     services: Sequence[str] = ()  # only these and what they depend on, whatever their profiles
     readable: Sequence[str] = ()  # folders that the files may read besides the project's
+    region: str = ""  # whose override files are read last
 
 
 class NoComposeFile(Exception):
@@ -99,11 +100,12 @@ def load(paths: Sequence[str | FilePath], environment: Mapping[str, str], choice
     found = finding.find(
         [str(each) for each in paths], environment, choices.env_files, choices.project_directory, findings
     )
+    overrides = finding.region_overrides(found.paths, choices.region, working_folder(environment), findings)
     findings.raise_any()
     if not found.paths:
         raise NoComposeFile
     loader = _loader(working_folder(environment), environment, choices, findings)
-    files = [file for each in found.paths if (file := _file(each, found, loader)) is not None]
+    files = [file for each in (*found.paths, *overrides) if (file := _file(each, found, loader)) is not None]
     return _model(files, found, choices, loader)
 
 

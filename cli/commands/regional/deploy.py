@@ -1,0 +1,209 @@
+"""`deploy --regions` and `plan --regions`: one region after the other, once all are planned."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import io
+import sys
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TextIO
+
+from cli.building.project import When, Wishes, build_missing, images_to_build
+from cli.commands import deploy as single
+from cli.commands.regional.images import require_loaded, warn_of_differences
+from cli.commands.regional.rollback import roll_back, services_of
+from cli.compose.finding import STANDARD_INPUT
+from cli.compose.loading import FILE_BYTES_MAX
+from cli.compose.project import Project
+from cli.connection import Cluster, connect
+from cli.failure import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_OK,
+    EXIT_OVERTAKEN,
+    EXIT_PAUSED,
+    EXIT_REMOVED,
+    EXIT_ROLLED_BACK,
+    EXIT_TASKS_FAILED,
+    EXIT_USAGE,
+    CommandFailed,
+)
+from cli.moments import option_duration_ms
+from cli.ownership import confirm_take_over, from_elsewhere, removed
+from cli.printing import output
+from cli.progress.live import Live
+from cli.pulling import pull_for
+from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from proto import control_pb2, objects_pb2
+
+_LEFT_TO_PEOPLE = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # no rollback follows these
+
+
+@dataclass
+class Wave:
+    region: str
+    cluster: Cluster
+    project: Project
+    request: control_pb2.DeployAppRequest
+    state: str = "not started"
+    problem: str = ""
+    before: dict[str, objects_pb2.Service] | None = None
+    reply: control_pb2.DeployAppReply | None = None
+
+    @property
+    def app(self) -> str:
+        return self.request.app.name
+
+
+def plan(options: argparse.Namespace) -> int:
+    as_json = options.output == "json"
+    with _waves(options, connect(options)) as waves:
+        plans = [_plan(wave, sys.stderr if as_json else sys.stdout) for wave in waves]
+    if as_json:
+        found = zip(waves, plans, strict=True)
+        output.print_json([{"region": wave.region, **output.plain(reply)} for wave, reply in found])
+        return EXIT_OK
+    for wave, reply in zip(waves, plans, strict=True):
+        print("\n  ".join([_heading(wave), *single.render_plan(wave.app, reply, output.colours(sys.stdout))]))
+        if reply.other_project:
+            output.warn(f"{wave.region}: {from_elsewhere(wave.app, reply)}")
+        for warning in reply.warnings:
+            output.warn(f"{wave.region}: {warning}")
+    return EXIT_OK
+
+
+def deploy(options: argparse.Namespace) -> int:
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
+    stream = sys.stderr if options.output == "json" else sys.stdout
+    home = connect(options)
+    with _waves(options, home) as waves:
+        if options.detach and (len(waves) > 1 or options.rollback):
+            raise CommandFailed("--detach", "waves and --rollback need the result of each region", EXIT_USAGE)
+        _prepare(options, home, waves, stream)
+        failure = None
+        for wave in waves:
+            try:
+                with named_failures(wave.region):
+                    _deploy(wave, timeout_ms, settle_ms, stream, detach=options.detach)
+            except CommandFailed as failed:
+                failure, wave.problem = failed, failed.message
+                wave.state = "unfinished" if failed.exit_code in _LEFT_TO_PEOPLE else "failed"
+                break
+        if failure is not None and options.rollback and failure.exit_code not in _LEFT_TO_PEOPLE:
+            print(f"Rolling back: {failure}", file=stream)
+            failure.exit_code = _roll_back(waves, failure.exit_code, timeout_ms, stream)
+    if options.output == "json":
+        output.print_json([_plain(wave) for wave in waves])
+    else:
+        print(f"Regions: {', '.join(f'{wave.region} {wave.state}' for wave in waves)}.")
+    if failure is not None:
+        raise failure
+    return EXIT_OK
+
+
+@contextlib.contextmanager
+def _waves(options: argparse.Namespace, home: Cluster) -> Iterator[list[Wave]]:
+    listed = list_regions(home)
+    piped = STANDARD_INPUT in (*options.file, *options.files)
+    stdin, text = sys.stdin, sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if piped else b""
+    with contextlib.ExitStack() as stack:
+        waves = []
+        for name in chosen_regions(options.regions, listed):
+            try:
+                if piped:
+                    sys.stdin = io.TextIOWrapper(io.BytesIO(text))
+                with named_failures(name):
+                    project, request = single.read_request(options, name)
+            finally:
+                sys.stdin = stdin
+            waves.append(Wave(name, stack.enter_context(in_region(home, name, listed)), project, request))
+        yield waves
+
+
+def _heading(wave: Wave) -> str:
+    return f"Region {wave.region} ({', '.join(Path(file.name).name for file in wave.project.model.files)})"
+
+
+def _plan(wave: Wave, stream: TextIO) -> control_pb2.PlanAppReply:
+    asked, request = f"plan {wave.app}", deepcopy(wave.request)
+    with named_failures(wave.region):
+        single.require_files_known(wave.cluster, asked, request.app)
+        single.ship_files(wave.cluster, asked, wave.project, request.app, stream, plan_only=True)
+        request.images_to_build.extend(images_to_build(wave.project.model, request.app, wave.cluster))
+        with single.with_line(wave.project):
+            return wave.cluster.read(asked).PlanApp(request)
+
+
+def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], stream: TextIO) -> None:
+    """All that can fail or ask before any service changes."""
+    for wave in waves:
+        planned = _plan(wave, io.StringIO())
+        print(f"{_heading(wave)}: {single.counts(planned)}", file=stream)
+        with named_failures(wave.region):
+            if not options.pull:
+                require_loaded(home, wave.cluster, wave.region, wave.request.app, planned)
+            if planned.other_project and not options.take_over:
+                confirm_take_over(wave.app, planned)
+        wave.request.take_over = options.take_over or planned.other_project
+    for wave in waves:
+        cluster, project, app = wave.cluster, wave.project, wave.request.app
+        with named_failures(wave.region):
+            single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
+            built = build_missing(project.model, app, cluster, stream, When(options.build), Wishes(options.builder))
+            pull_for(cluster, app.services.values(), stream, policy=options.pull, built=built)
+    warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
+
+
+def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, *, detach: bool) -> None:
+    asked = f"deploy {wave.app}"
+    try:
+        wave.before = services_of(wave.cluster, wave.app)
+        reply = single.send(wave.cluster, wave.project, wave.request)
+    except KeyboardInterrupt:
+        raise CommandFailed(asked, "interrupted", EXIT_INTERRUPTED) from None
+    if reply.plan.other_project and not wave.request.take_over:
+        raise CommandFailed(asked, f"since it was planned, {from_elsewhere(wave.app, reply.plan)}", EXIT_OVERTAKEN)
+    wave.reply, wave.state = reply, "started"
+    heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
+    print("\n".join([heading, *removed(reply.plan)]), file=stream)
+    for warning in reply.plan.warnings:
+        output.warn(f"{wave.region}: {warning}")
+    if detach:
+        return
+    following = single.following_of(wave.request, reply, settle_ms)
+    if following.follow(wave.cluster, timeout_ms, Live(stream), f"Deployed {wave.app} in {wave.region}") != EXIT_OK:
+        raise CommandFailed(asked, "interrupted; later regions were not started", EXIT_INTERRUPTED)
+    wave.state = "deployed"
+
+
+def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: TextIO) -> int:
+    """The latest first. A region that cannot be rolled back does not hold up the others. Returns the exit code."""
+    changed, whole = False, True
+    for wave in reversed(waves):
+        if wave.before is None:
+            continue
+        if wave.reply is None:
+            if exit_code != EXIT_FAILED:  # no refusal, so the request may have arrived
+                whole = False
+                output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
+            continue
+        changed = True
+        left = roll_back(wave.cluster, wave.region, wave.before, wave.reply, timeout_ms, stream)
+        for each in left:
+            output.warn(f"{wave.region}: {each}")
+        wave.state = "not fully rolled back" if left else "rolled back"
+        wave.problem = "; ".join(filter(None, (wave.problem, *left)))
+        whole &= not left
+    if changed and whole:
+        return EXIT_ROLLED_BACK
+    return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
+
+
+def _plain(wave: Wave) -> dict[str, Any]:
+    reply = output.plain(wave.reply) if wave.reply is not None else None
+    return {"region": wave.region, "state": wave.state.replace(" ", "_"), "problem": wave.problem, "deploy": reply}

@@ -1,0 +1,47 @@
+"""Images that no registry has, in several regions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cli.building.images import inspected
+from cli.connection import Cluster
+from cli.failure import CommandFailed
+from cli.image_names import whole_names
+from cli.printing import output
+from cli.regions import named_failures
+from proto import control_pb2
+
+
+def _images_of(app: control_pb2.AppSpec) -> list[str]:
+    containers = [spec.container for spec in app.services.values()]
+    return sorted({part.image for each in containers for part in (each, *each.init_tasks)} - {""})
+
+
+def require_loaded(
+    home: Cluster, there: Cluster, region: str, app: control_pb2.AppSpec, plan: control_pb2.PlanAppReply
+) -> None:
+    """A registry's image of the same name as a loaded one may be somebody else's. Raises CommandFailed."""
+    built = {name for image in plan.images_to_build for name in whole_names(image)}
+    for image in _images_of(app) if there is not home else ():
+        if not built.isdisjoint(whole_names(image)):
+            continue
+        here = inspected(home, image, app.name)
+        if here is not None and not here.image.pulled_unix_ms and inspected(there, image, app.name) is None:
+            remedy = f"run `fairway image load FILE --regions {region}`, or add `--pull missing` to use a registry's"
+            raise CommandFailed(f"deploy {app.name}", f"image {image} was loaded here, but not there; {remedy}")
+
+
+def warn_of_differences(apps: Sequence[tuple[str, Cluster, control_pb2.AppSpec]]) -> None:
+    """Of names that stand for different images of one architecture."""
+    found: dict[tuple[str, str], dict[str, str]] = {}
+    for region, cluster, app in apps if len(apps) > 1 else ():
+        for image in _images_of(app):
+            with named_failures(region):
+                reply = inspected(cluster, image, app.name)
+            if reply is not None:
+                found.setdefault((image, reply.image.architecture), {})[region] = reply.image.config_digest
+    for (image, _), digests in found.items():
+        if len(set(digests.values())) > 1:
+            places = ", ".join(f"{region} has {digest[:19]}" for region, digest in digests.items())
+            output.warn(f"image {image} differs: {places}; use --build, --pull always or `image load --regions`")

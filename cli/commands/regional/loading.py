@@ -1,0 +1,46 @@
+"""`image load --regions`."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import shutil
+import tempfile
+from typing import Any
+
+from cli import image_archives
+from cli.commands.images import CHUNK_BYTES, opened
+from cli.connection import connect
+from cli.failure import EXIT_OK, CommandFailed
+from cli.printing import output, words
+from cli.regions import chosen_regions, in_region, list_regions, named_failures
+
+
+def load(options: argparse.Namespace) -> int:
+    home, asked = connect(options), f"load the image {options.file}"
+    listed = list_regions(home)
+    names = chosen_regions(options.regions, listed)
+    loaded: list[dict[str, Any]] = []
+    with contextlib.ExitStack() as stack:
+        file = stack.enter_context(opened(options.file))
+        if not file.seekable():
+            pipe, file = file, stack.enter_context(tempfile.TemporaryFile())
+            try:
+                shutil.copyfileobj(pipe, file)
+            except OSError as error:
+                raise CommandFailed(asked, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
+        for name in names:
+            file.seek(0)
+            chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
+            with in_region(home, name, listed) as there, named_failures(name):
+                reply = image_archives.load(there, asked, f"read {options.file}", chunks, options.name)
+            for warning in reply.warnings:
+                output.warn(f"{name}: {warning}")
+            for image in reply.images:
+                loaded.append({"region": name, **output.plain(image)})
+                if options.output != "json":
+                    size = words.size(image.size_bytes)
+                    print(f"Loaded {image.meta.name} in {name} ({size}, {image.manifest_digest})")
+    if options.output == "json":
+        output.print_json(loaded)
+    return EXIT_OK

@@ -1,0 +1,104 @@
+"""`deploy --regions`."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable
+
+import pytest
+
+from proto.objects_pb2 import Volume
+from proto.regions_pb2 import Region
+from tests.simulated.judge.record import Rule
+from tests.simulated.world.containerd.images import write_archive
+from tests.simulated.world.regions import World
+
+APP = "name: shop\nservices:\n  web: {{image: 'static-web:1', scale: {}, environment: {{VERSION: '{}'}}}}\n"
+DB = "  db: {image: 'static-web:1', volumes: ['data:/data']}\nvolumes: {data: {}}\n"
+BROKEN = "services:\n  web: {command: [sh, -c, 'exit 3'], deploy: {update_config: {failure_action: rollback}}}\n"
+
+
+@pytest.fixture
+def world(make_world: Callable[..., World]) -> World:
+    world = make_world(eu=1, us=1, ap=1)
+    world.pair_all("--role", "developer")
+    world["eu"].judge.waive(Rule.WORDS)  # it would look for every app in eu
+    return world
+
+
+def load(world: World, regions: str, version: str = "1") -> None:
+    archive = write_archive(world["eu"].folder / "image.tar", "static-web:1", version)
+    world["eu"].fairway("image", "load", str(archive), "--regions", regions)
+
+
+def override(world: World, region: str, text: str) -> None:
+    (world["eu"].folder / f"compose.{region}.yaml").write_text(text)
+
+
+def states(done: subprocess.CompletedProcess[str]) -> list[str]:
+    return [f"{each['region']} {each['state']}" for each in json.loads(done.stdout)]
+
+
+def versions(world: World, region: str) -> list[str]:
+    return [task.spec.container.environment["VERSION"] for task in world[region].serving("shop/web")]
+
+
+def test_nothing_changes_until_all_regions_are_planned(world: World) -> None:
+    eu, app = world["eu"], APP.format(1, 1)
+    load(world, "eu,us")
+    assert "image load FILE --regions ap" in eu.deploy(app, "--regions", "all", ok=False).stderr
+    override(world, "us", "services: {web: {imag: x}}\n")
+    assert "compose.us.yaml:1" in eu.deploy(app, "--regions", "eu,us", ok=False).stderr
+    override(world, "us", "services: {web: {scale: 2}}\n")
+    for wrong in (["eu,mars"], ["eu,eu"], ["eu,"], [""], ["eu,us", "--detach"]):
+        assert eu.deploy(app, "--regions", *wrong, ok=False).returncode == 2
+    assert eu.deploy(app, "--rollback", ok=False).returncode == 2
+    world["ap"].fairway("auth", "ungrant", "region/eu", "--role", "developer")
+    assert "region ap: " in eu.deploy(app, "--regions", "all", ok=False).stderr
+    plans = eu.json("plan", str(eu.folder / "compose.yaml"), "--regions", "us,eu")
+    assert [(each["region"], each["changes"][0]["replicas_after"]) for each in plans] == [("us", 2), ("eu", 1)]
+    assert not any(cluster.json("ls") for cluster in world.clusters.values())
+
+    load(world, "us", "2")
+    done = eu.fairway("deploy", "-", "--regions", "us,eu", stdin=app)
+    assert done.stdout.endswith("Regions: us deployed, eu deployed.\n") and "static-web:1 differs" in done.stderr
+
+
+def test_a_failure_stops_the_waves_and_rolls_back(world: World) -> None:
+    eu, us = world["eu"], world["us"]
+    load(world, "all")
+    eu.deploy(APP.format(1, 1), "--regions", "eu,ap")
+    override(world, "ap", BROKEN)
+    done = eu.deploy(APP.format(2, 2) + DB, "--regions", "eu,us,ap", "--rollback", "-o", "json", ok=False)
+    assert (done.returncode, states(done)) == (8, ["eu rolled_back", "us rolled_back", "ap rolled_back"]), done.stderr
+    world.sleep(15)
+    assert [versions(world, each) for each in ("eu", "ap")] == [["1"], ["1"]]
+    assert not us.json("ps") and not eu.tasks("shop/db")
+    assert [len(each.store.table(Volume)) for each in (eu, us)] == [1, 1]
+
+    done = eu.deploy(APP.format(1, 3) + DB, "--regions", "eu,ap,us", "-o", "json", ok=False)
+    assert states(done) == ["eu deployed", "ap failed", "us not_started"] and versions(world, "eu") == ["3"]
+
+    done = eu.deploy(APP.format(1, 4), "--regions", "eu,ap", "--rollback", ok=False)
+    assert done.returncode == 7 and "eu: shop/db was removed" in done.stderr and versions(world, "eu") == ["3"]
+
+
+def test_a_dark_region_delays_no_other(world: World) -> None:
+    eu = world["eu"]
+    load(world, "all")
+
+    def seconds(version: int) -> float:
+        started_s = world.simulation.now_s
+        eu.deploy(APP.format(1, version), "--regions", "eu,us")
+        return world.simulation.now_s - started_s
+
+    seconds(1)
+    usual_s = seconds(2)
+    world.go_dark("ap")
+    assert seconds(3) <= usual_s + 0.5
+    world.wait_state("eu", "ap", Region.STATE_SILENT)
+    assert seconds(4) <= usual_s + 0.5
+    done = eu.deploy(APP.format(1, 5), "--regions", "all", ok=False)
+    assert done.returncode == 3 and "region ap does not answer" in done.stderr and versions(world, "eu") == ["4"]
+    world["ap"].make_whole()
