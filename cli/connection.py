@@ -90,12 +90,13 @@ def connect_local(options: argparse.Namespace) -> Cluster:
 
 @dataclass(frozen=True)
 class _Methods:
-    """Stands in for a stub: each method goes through `call`, within CALL_SECONDS_MAX unless it is given a timeout."""
+    """Stands in for a stub: each method goes through `call`, within `seconds_max` unless it is given a timeout."""
 
     call: Callable[[Callable[[Any], Any]], Any]
+    seconds_max: float = CALL_SECONDS_MAX
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
-        return lambda request, timeout=CALL_SECONDS_MAX: self.call(methodcaller(name, request, timeout=timeout))
+        return lambda request, timeout=self.seconds_max: self.call(methodcaller(name, request, timeout=timeout))
 
 
 class Cluster:
@@ -109,6 +110,7 @@ class Cluster:
         self._prompts = prompts
         self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
         self.region = ""  # that every call is passed on to; see cli/regions.py
+        self.call_seconds_max = CALL_SECONDS_MAX  # of `ask` and `read`
         self._place = ""  # of the latest connection
         self._given_up: list[str] = []  # places, the latest last
         self._has_alternatives = True  # to the latest connection; not if every place was tried for it
@@ -181,7 +183,9 @@ class Cluster:
 
     def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
-        return cast("control_pb2_grpc.ControlStub", _Methods(partial(self._ask, asked, repeatable)))
+        return cast(
+            "control_pb2_grpc.ControlStub", _Methods(partial(self._ask, asked, repeatable), self.call_seconds_max)
+        )
 
     def read(self, asked: str) -> control_pb2_grpc.ControlStub:
         """The same for methods that change nothing, and so are repeatable."""

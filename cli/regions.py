@@ -10,9 +10,12 @@ import grpc
 
 from cli import contexts
 from cli.connection import Cluster
-from cli.failure import EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.transport.targets import stored_target
 from proto.regions_api_pb2 import ListRegionsReply, ListRegionsRequest
+from proto.regions_pb2 import Region
+
+READ_SECONDS_MAX = 4.0  # for each call of a listing in another region
 
 
 def list_regions(cluster: Cluster) -> ListRegionsReply:
@@ -75,6 +78,35 @@ def in_region(cluster: Cluster, name: str, listed: ListRegionsReply | None = Non
     own = _context_of(cluster, region.cluster_id)
     with contextlib.closing(own or cluster.sibling(cluster.target, name)) as there:
         yield there
+
+
+@contextlib.contextmanager
+def reading_region(cluster: Cluster, name: str, listed: ListRegionsReply) -> Iterator[Cluster]:
+    """As `in_region`, for listings: it does not ask a region that is known to be silent, and waits only briefly."""
+    if any(each.meta.name == name and each.state == Region.STATE_SILENT for each in listed.regions):
+        raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE)
+    with in_region(cluster, name, listed) as there:
+        if there is not cluster:
+            there.call_seconds_max = READ_SECONDS_MAX
+        try:
+            yield there
+        except CommandFailed as failure:
+            cause = failure.__cause__
+            if isinstance(cause, grpc.RpcError) and cause.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE) from failure
+            raise
+
+
+def about_region(name: str, failure: CommandFailed) -> str:
+    return f"{name}: {failure.message}"
+
+
+def peers_if_known(cluster: Cluster) -> ListRegionsReply:
+    """For output that is complete without them."""
+    try:
+        return list_regions(cluster)
+    except CommandFailed:
+        return ListRegionsReply()
 
 
 def _context_of(cluster: Cluster, cluster_id: str) -> Cluster | None:

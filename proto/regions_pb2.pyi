@@ -130,6 +130,7 @@ class RegionReport(_message.Message):
     EXPORTS_FIELD_NUMBER: _builtins.int
     NAMES_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     cluster_id: _builtins.str
     ca_pem: _builtins.bytes
@@ -152,6 +153,8 @@ class RegionReport(_message.Message):
 
     @_builtins.property
     def names(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_address_pb2.SharedName]: ...
+    @_builtins.property
+    def health(self) -> Global___RegionHealth: ...
     def __init__(
         self,
         *,
@@ -164,14 +167,42 @@ class RegionReport(_message.Message):
         exports: _abc.Iterable[_exports_pb2.RegionExport] | None = ...,
         names: _abc.Iterable[_cluster_address_pb2.SharedName] | None = ...,
         unheard: _builtins.bool = ...,
+        health: Global___RegionHealth | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "exports", b"exports", "gateway_addresses", b"gateway_addresses", "ingress_addresses", b"ingress_addresses", "name", b"name", "names", b"names", "unheard", b"unheard", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "exports", b"exports", "gateway_addresses", b"gateway_addresses", "health", b"health", "ingress_addresses", b"ingress_addresses", "name", b"name", "names", b"names", "unheard", b"unheard", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RegionReport: _TypeAlias = RegionReport  # noqa: Y015
+
+@_typing.final
+class RegionHealth(_message.Message):
+    """only what changes rarely"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: _builtins.int
+    NODES_READY_FIELD_NUMBER: _builtins.int
+    ALERTS_FIRING_FIELD_NUMBER: _builtins.int
+    nodes: _builtins.int
+    nodes_ready: _builtins.int
+    alerts_firing: _builtins.int
+    def __init__(
+        self,
+        *,
+        nodes: _builtins.int = ...,
+        nodes_ready: _builtins.int = ...,
+        alerts_firing: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts_firing", b"alerts_firing", "nodes", b"nodes", "nodes_ready", b"nodes_ready"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RegionHealth: _TypeAlias = RegionHealth  # noqa: Y015
 
 @_typing.final
 class RegionTickets(_message.Message):

@@ -15,6 +15,7 @@ from cli.catalogue.command import (
     Command,
     flag,
     option,
+    regions,
     repeated,
 )
 
@@ -26,7 +27,7 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.cluster:status",
         "Show the status of the cluster and this host.",
         ("fairway status",),
-        (OUTPUT,),
+        (regions("listing:status", "show the full status of these regions"), OUTPUT),
     ),
     Command(
         "init",

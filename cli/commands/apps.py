@@ -13,6 +13,7 @@ from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress.stages import ended, restarts_always
+from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
 from cli.targets import list_apps
 from proto import control_pb2, objects_pb2
 from proto.rules.metadata import ALL_TENANTS
@@ -52,8 +53,42 @@ def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: 
 
 
 def ps(options: argparse.Namespace) -> int:
-    on_host = bool(options.node) and not options.targets and not chosen_tenant(options)
-    cluster = connect(options, all_tenants=on_host)
+    cluster = connect_for_tasks(options)
+    found, nodes = find_tasks(options, cluster)
+    show_tasks(options, found, nodes)
+    if not options.quiet and options.output != "json":
+        if not options.node:
+            _show_other_regions(options, cluster)
+        if not found and not options.targets and not wants_summary(options, 0):
+            _mention_other_tenants(options, cluster, list_apps(cluster))
+    return EXIT_OK
+
+
+def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:
+    """They do not affect the exit status. One without such tasks is left out."""
+    listed = peers_if_known(cluster)
+    for name in region_names(listed)[1:]:
+        try:
+            with reading_region(cluster, name, listed) as there:
+                found, nodes = find_tasks(options, there)
+        except CommandFailed as failure:
+            if not is_not_found(failure):
+                output.warn(about_region(name, failure))
+            continue
+        if found:
+            print(f"\nRegion {name}:")
+            show_tasks(options, found, nodes)
+
+
+def _is_about_host(options: argparse.Namespace) -> bool:
+    return bool(options.node) and not options.targets and not chosen_tenant(options)
+
+
+def connect_for_tasks(options: argparse.Namespace) -> Cluster:
+    return connect(options, all_tenants=_is_about_host(options))
+
+
+def find_tasks(options: argparse.Namespace, cluster: Cluster) -> tuple[list[objects_pb2.Task], list[objects_pb2.Node]]:
     tasks: dict[str, objects_pb2.Task] = {}
     nodes: dict[str, objects_pb2.Node] = {}
     for request in _requests(options, cluster):
@@ -62,7 +97,11 @@ def ps(options: argparse.Namespace) -> int:
         for reply in pages(method, request, TASKS_PER_PAGE):
             tasks.update((task.meta.id, task) for task in reply.tasks)
             nodes.update((node.meta.id, node) for node in reply.nodes)
-    found = sorted(tasks.values(), key=_order)
+    return sorted(tasks.values(), key=_order), [*nodes.values()]
+
+
+def show_tasks(options: argparse.Namespace, found: list[objects_pb2.Task], nodes: list[objects_pb2.Node]) -> None:
+    on_host = _is_about_host(options)
     several = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in found if on_host)
     if wants_summary(options, len(found)):
         _summarise_tasks(found, tenants=several)
@@ -71,10 +110,7 @@ def ps(options: argparse.Namespace) -> int:
     elif options.output == "json":
         output.print_items(found)
     else:
-        print_tasks(found, [*nodes.values()], wide=options.output == "wide", tenants=several)
-        if not found and not options.targets:
-            _mention_other_tenants(options, cluster, list_apps(cluster))
-    return EXIT_OK
+        print_tasks(found, nodes, wide=options.output == "wide", tenants=several)
 
 
 def _requests(options: argparse.Namespace, cluster: Cluster) -> Iterator[control_pb2.ListTasksRequest]:

@@ -17,7 +17,10 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import MONITORING_LEVEL, require_public_addresses
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
+from cli.printing.regions import print_peers
+from cli.regions import peers_if_known
 from proto import control_pb2, leaving_pb2, objects_pb2
+from proto.alerts_pb2 import Alert
 from spec.overload import overload_texts
 
 # Making keys, joining and the first snapshot take longer than other calls.
@@ -144,8 +147,7 @@ def status(options: argparse.Namespace) -> int:
         if host.phase not in ("member", "starting"):
             return _without_cluster(options, host)
     try:
-        reply, nodes = _ask(cluster)
-        alerts = firing(cluster, "show the status") if reply.cluster.feature_level >= MONITORING_LEVEL else []
+        reply, nodes, alerts = read_status(cluster)
     except CommandFailed:
         if host is None:
             raise
@@ -155,15 +157,42 @@ def status(options: argparse.Namespace) -> int:
             _print_host(host)
         raise
     if options.output == "json":
-        output.print_json(
-            {
-                **output.plain(reply),
-                "nodes": [output.plain(view) for view in nodes],
-                "host": output.plain(host) if host else None,
-                "alerts": [output.plain(each) for each in alerts],
-            }
-        )
+        output.print_json(plain_status(reply, nodes, alerts, host))
         return EXIT_OK
+    print_status(options, reply, nodes, alerts, host)
+    if reply.cluster.region:
+        print_peers(peers_if_known(cluster))
+    return EXIT_OK
+
+
+def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView], list[Alert]]:
+    asked = "show the status"
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
+    nodes = all_nodes(cluster, asked)
+    return reply, nodes, firing(cluster, asked) if reply.cluster.feature_level >= MONITORING_LEVEL else []
+
+
+def plain_status(
+    reply: control_pb2.GetClusterReply,
+    nodes: list[control_pb2.NodeView],
+    alerts: list[Alert],
+    host: control_pb2.LocalStatusReply | None,
+) -> dict[str, object]:
+    return {
+        **output.plain(reply),
+        "nodes": [output.plain(view) for view in nodes],
+        "host": output.plain(host) if host else None,
+        "alerts": [output.plain(each) for each in alerts],
+    }
+
+
+def print_status(
+    options: argparse.Namespace,
+    reply: control_pb2.GetClusterReply,
+    nodes: list[control_pb2.NodeView],
+    alerts: list[Alert],
+    host: control_pb2.LocalStatusReply | None,
+) -> None:
     _print_cluster(reply)
     if host:
         _print_host(host)
@@ -175,13 +204,6 @@ def status(options: argparse.Namespace) -> int:
     if alerts:
         print()
         print_firing(alerts)
-    return EXIT_OK
-
-
-def _ask(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView]]:
-    asked = "show the status"
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
-    return reply, all_nodes(cluster, asked)
 
 
 def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusReply) -> int:

@@ -8,10 +8,11 @@ from daemon.state.exports import catalogue_for
 from daemon.state.routes import serves_ingress
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import VoterAddress
+from proto.alerts_pb2 import Alert
 from proto.cluster_address_pb2 import ClusterAddress, SharedName
 from proto.formats import tickets
 from proto.formats.authorities import bundle_of
-from proto.regions_pb2 import Region, RegionReport
+from proto.regions_pb2 import Region, RegionHealth, RegionReport
 from proto.rules.paths import address_from, is_stretched
 from proto.rules.regions import GATEWAYS_MAX, INGRESS_ADDRESSES_MAX
 from raft.store import Store
@@ -31,6 +32,7 @@ def own_report(store: Store, peer_name: str) -> RegionReport:
         exports=catalogue_for(store, peer_name),
         names=_shared_names(store),
         unheard=peer is not None and peer.state == Region.STATE_SILENT,
+        health=_health(store),
     )
 
 
@@ -44,6 +46,15 @@ def public_voters(store: Store) -> list[VoterAddress]:
         if node.join_port and (address := address_from(None, node, stretched))
     ]
     return found[: tickets.ADDRESSES_MAX]
+
+
+def _health(store: Store) -> RegionHealth:
+    nodes = store.table(objects.Node)
+    return RegionHealth(
+        nodes=len(nodes),
+        nodes_ready=sum(node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) for node in nodes),
+        alerts_firing=sum(each.state == Alert.STATE_FIRING and not each.silenced_by for each in store.table(Alert)),
+    )
 
 
 def _shared_names(store: Store) -> list[SharedName]:

@@ -36,7 +36,7 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
 
         public = lab.public_address(US)
         token = both.fairway("region", "invite", "-q", host=EU).stdout
-        joined = both.fairway("region", "join", token, "--role", "developer", "--address", public, host=US)
+        joined = both.fairway("region", "join", token, "--role", "developer", host=US)
         assert "Paired us with eu" in joined.stdout and "has not reached" not in joined.stderr
         both.wait(lambda: both.json("region", "show", "us")["round_trip_ms"] >= DELAY_MS * 0.9, "it is measured")
         assert f"{public}:7443" in both.fairway("region", "show", "us").stdout
@@ -49,7 +49,19 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
         assert "region/eu:local/root" in both.fairway("audit", host=US).stdout
         assert "lacks the right 'admin'" in in_us("token", "create")
 
+        both.fairway("image", "load", str(images.build("busybox")), "--regions", "all", host=EU)
+        (tmp_path / "compose.us.yaml").write_text("services: {box: {scale: 2}}\n")
+        waves = ["deploy", str(tmp_path / "compose.yaml"), "--regions", "eu,us", "--settle", "0s"]
+        assert "Regions: eu deployed, us deployed." in both.fairway(*waves, host=EU).stdout
+        assert [task["region"] for task in both.json("ps", "--regions", "all", host=EU)] == ["eu", "us", "us"]
+        command = [sys.executable, "-m", "cli.main", "logs", "-f", "shop", "--regions", "all"]
+        with subprocess.Popen(["timeout", "30", *command], env=environment, stdout=subprocess.PIPE) as stream:
+            lines = sorted(stream.stdout.readline() for _ in range(3))
+            stream.terminate()
+        assert lines == [b"eu: box.1 | hello\n", b"us: box.1 | hello\n", b"us: box.2 | hello\n"]
+
         lab.cut("nyc")
+        assert "region us does not answer" in both.fairway("ps", host=EU).stderr
         assert "region us does not answer" in in_us("ls")
         wait_state(EU, "us", "silent")
         both.fairway("auth", "rotate-ca", host=US)

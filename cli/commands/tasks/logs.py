@@ -10,7 +10,7 @@ import time
 import zlib
 from collections.abc import Iterator
 
-from cli.connection import connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.moments import since_unix_ms
 from cli.printing import output, words
@@ -23,13 +23,21 @@ from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
 ID_LENGTH_MIN = 4  # of the beginning of one
+Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those of its lines that are new
 
 
 def logs(options: argparse.Namespace) -> int:
-    now_unix_ms = time.time_ns() // 1_000_000
-    search = _search(options)
+    _search(options)
     cluster = connect(options)
     options.targets = or_app_here(cluster, "logs", options.targets)
+    printer = Printer(options)
+    for lines in read_lines(options, cluster, log_request(options)):
+        printer.print_all(lines)
+    return EXIT_OK
+
+
+def log_request(options: argparse.Namespace) -> control_pb2.LogsRequest:
+    now_unix_ms = time.time_ns() // 1_000_000
     request = control_pb2.LogsRequest(
         target=options.targets[0],
         targets=options.targets[1:],
@@ -38,10 +46,14 @@ def logs(options: argparse.Namespace) -> int:
         since_unix_ms=since_unix_ms(options.since, now_unix_ms),
         until_unix_ms=since_unix_ms(options.until, now_unix_ms, "--until"),
         stream=_stream(options),
-        search=search,
+        search=_search(options),
     )
     if 0 < request.until_unix_ms < request.since_unix_ms:
         raise CommandFailed("--until", "this is before --since", EXIT_USAGE)
+    return request
+
+
+def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_pb2.LogsRequest) -> Iterator[Lines]:
     since = request.since_unix_ms
     places: dict[str, LogPlace] = {}  # by task
 
@@ -51,7 +63,6 @@ def logs(options: argparse.Namespace) -> int:
             request.since_unix_ms, request.tail_lines = max(since, min(again)), -1
         return control.Logs(request)
 
-    printer = _Printer(options)
     asked = f"logs of {' '.join(options.targets)}"
     incomplete = False
     for chunk in follow(cluster, asked, invoke, again=options.follow):
@@ -59,13 +70,10 @@ def logs(options: argparse.Namespace) -> int:
             raise CommandFailed(asked, "the voter runs an older build, which cannot search logs; upgrade it")
         incomplete |= chunk.incomplete
         place = places.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
-        for line in chunk.lines:
-            if line.unix_ns == 0 or request.search.newest_first or place.is_new(line):
-                printer.print(chunk, line)
-        sys.stdout.flush()
+        takes_all = request.search.newest_first
+        yield chunk, [line for line in chunk.lines if line.unix_ns == 0 or takes_all or place.is_new(line)]
     if incomplete and request.search.pattern:
         raise CommandFailed(asked, "some logs were not searched, so hits may be missing")
-    return EXIT_OK
 
 
 def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
@@ -114,13 +122,20 @@ def _tail(text: str) -> int:
     return int(text)
 
 
-class _Printer:
-    def __init__(self, options: argparse.Namespace) -> None:
+class Printer:
+    def __init__(self, options: argparse.Namespace, region: str = "") -> None:
+        self._region = region
         self._options = options
         self._colours = {stream: output.colours(stream) for stream in (sys.stdout, sys.stderr)}
         self._fields = [name for name in options.fields.split(",") if name]
         self._filters = [log_fields.parse_filter(text) for text in options.where]
         self._in_group = False
+
+    def print_all(self, lines: Lines) -> None:
+        chunk, new = lines
+        for line in new:
+            self.print(chunk, line)
+        sys.stdout.flush()
 
     def print(self, chunk: host_pb2.LogChunk, line: host_pb2.LogLine) -> None:
         options, found = self._options, None
@@ -134,7 +149,7 @@ class _Printer:
             found = {name: log_fields.field(found, name.split(".")) for name in self._fields}
             text = " ".join(f"{name}={log_fields.text_of(value)}" for name, value in found.items()).encode()
         if options.output == "json":
-            print(json.dumps(_record(chunk, line, found)))
+            print(json.dumps(_record(chunk, line, found) | ({"region": self._region} if self._region else {})))
             return
         # Hits are the command's result: a pipe gets them all, whichever stream the task wrote them to.
         is_error = line.standard_error and not (options.grep and line.unix_ns)
@@ -143,8 +158,9 @@ class _Printer:
             text = _highlighted(line)
         before = "--\n" if line.begins_group and self._in_group else ""
         self._in_group |= line.begins_group
-        if not _is_one_task(options.targets, chunk):
+        if self._region or not _is_one_task(options.targets, chunk):
             name = f"{chunk.app}/{chunk.task_name}" if len(options.targets) > 1 else chunk.task_name
+            name = f"{self._region}: {name}" if self._region else name
             colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
             before += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:

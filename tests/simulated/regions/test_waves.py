@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Callable
 
@@ -102,3 +103,47 @@ def test_a_dark_region_delays_no_other(world: World) -> None:
     done = eu.deploy(APP.format(1, 5), "--regions", "all", ok=False)
     assert done.returncode == 3 and "region ap does not answer" in done.stderr and versions(world, "eu") == ["4"]
     world["ap"].make_whole()
+
+
+def test_listings_show_all_regions_and_name_a_dark_one(world: World) -> None:
+    eu = world["eu"]
+    load(world, "all")
+    talks = "name: shop\nservices:\n  web: {image: 'static-web:1', command: [sh, -c, 'echo hi; sleep 9999']}\n"
+    eu.deploy(talks, "--regions", "eu,us", "--settle", "0s")
+    assert "Region us:" in eu.fairway("ps", "shop").stdout
+    assert len(eu.fairway("ps", "-q").stdout.split()) == len(eu.json("ps")) == 1
+    assert [task["region"] for task in eu.json("ps", "shop", "--regions", "all")] == ["eu", "us"]
+    assert eu.fairway("ps", "blog", "--regions", "all", ok=False).returncode == 1
+    assert eu.fairway("logs", "shop").stdout == "web.1 | hi\n"
+    assert eu.fairway("logs", "shop", "--regions", "all").stdout == "eu: web.1 | hi\nus: web.1 | hi\n"
+    assert [each["region"] for each in eu.json("status", "--regions", "all")] == ["eu", "ap", "us"]
+    assert re.search(r"^us +answering +\S+ +1/1 +0", eu.fairway("status").stdout, re.MULTILINE)
+
+    world.cut_off("ap")
+    for seconds_max in (5, 1):
+        started_s = world.simulation.now_s
+        done = eu.fairway("ps")
+        assert "region ap does not answer" in done.stderr and "Region us:" in done.stdout
+        assert world.simulation.now_s - started_s < seconds_max
+        world.wait_state("eu", "ap", Region.STATE_SILENT)
+    assert re.search(r"^ap +silent", eu.fairway("status").stdout, re.MULTILINE)
+    for command in (["ps", "-q"], ["logs", "shop"], ["status"]):
+        done = eu.fairway(*command, "--regions", "all", ok=False)
+        assert done.returncode == 3 and done.stdout and "region ap does not answer" in done.stderr
+
+
+def test_a_rollback_restores_configs_and_passes_over_a_lost_region(world: World) -> None:
+    eu, path = world["eu"], world["eu"].folder / "compose.yaml"
+    app = "name: shop\nservices:\n  web: {{image: 'static-web:1', configs: [c]}}\nconfigs: {{c: {{content: {}}}}}\n"
+    load(world, "all")
+    eu.deploy(app.format("old"), "--regions", "eu,us", "--settle", "0s")
+    files = list(eu.service("shop/web").spec.container.files)
+    override(world, "ap", "services: {web: {deploy: {placement: {constraints: [node.labels.no == such]}}}}\n")
+    path.write_text(app.format("new"))
+    command = eu.start("deploy", str(path), "--regions", "eu,us,ap", "--rollback", "--timeout", "20s")
+    world.wait(lambda: "Deploying shop in ap" in command.stdout, "the last wave begins")
+    world.cut_off("us")
+    done = command.result()
+    assert done.returncode == 4, done.stderr
+    assert done.stdout.endswith("Regions: eu rolled back, us not fully rolled back, ap rolled back.\n"), done.stderr
+    assert [list(task.spec.container.files) for task in eu.serving("shop/web")] == [files]

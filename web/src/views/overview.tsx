@@ -13,6 +13,7 @@ import { links } from "../links";
 import { useStore } from "../store";
 import { alertStatus, alertUrl, firing } from "./alerts";
 import { Actor, APPS, eventStatus, fullName, HOSTS, LogLink, Name, subjectUrl } from "./listings";
+import { Regions } from "./regions";
 
 const PROBLEMS_SHOWN_MAX = 50;
 const ROWS_SHOWN_MAX = 5;
@@ -224,6 +225,7 @@ export function OverviewView() {
       <Loaded query={overview}>
         {(data) => (
           <Summary overview={data}>
+            <Regions />
             <ShortList of={APPS} page={apps} title="Apps" without={["Services", "Deployed"]} />
             <ShortList
               of={HOSTS}

@@ -1,0 +1,79 @@
+"""`ps` and `status` of several regions."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from cli.commands import apps
+from cli.commands import cluster as clusters
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, CommandFailed
+from cli.printing import output
+from cli.regions import about_region, chosen_regions, is_not_found, list_regions, reading_region
+from proto.regions_api_pb2 import ListRegionsReply
+
+
+def ps(options: argparse.Namespace) -> int:
+    found: list[dict[str, Any]] = []
+
+    def show(name: str, there: Cluster) -> None:
+        tasks, nodes = apps.find_tasks(options, there)
+        if options.output == "json" and not options.quiet:
+            found.extend({"region": name, **output.plain(task)} for task in tasks)
+            return
+        if not options.quiet:
+            print(f"{'' if name == names[0] else chr(10)}Region {name}:")
+        apps.show_tasks(options, tasks, nodes)
+
+    home = apps.connect_for_tasks(options)
+    listed = list_regions(home)
+    names = chosen_regions(options.regions, listed)
+    failures = _each(home, listed, names, show)
+    if options.output == "json" and not options.quiet:
+        output.print_json(found)
+    return conclude("ps", names, failures)
+
+
+def status(options: argparse.Namespace) -> int:
+    found: list[dict[str, Any]] = []
+
+    def show(name: str, there: Cluster) -> None:
+        facts = clusters.read_status(there)
+        if options.output == "json":
+            found.append({"region": name, **clusters.plain_status(*facts, None)})
+        else:
+            print(f"{'' if name == names[0] else chr(10)}Region {name}:")
+            clusters.print_status(options, *facts, None)
+
+    home = connect(options, all_tenants=True)
+    listed = list_regions(home)
+    names = chosen_regions(options.regions, listed)
+    failures = _each(home, listed, names, show)
+    if options.output == "json":
+        output.print_json(found)
+    return conclude("status", names, failures)
+
+
+def _each(
+    home: Cluster, listed: ListRegionsReply, names: Sequence[str], show: Callable[[str, Cluster], None]
+) -> dict[str, CommandFailed]:
+    failures = {}
+    for name in names:
+        try:
+            with reading_region(home, name, listed) as there:
+                show(name, there)
+        except CommandFailed as failure:
+            failures[name] = failure
+    return failures
+
+
+def conclude(asked: str, names: Sequence[str], failures: dict[str, CommandFailed]) -> int:
+    """An app need not be in every region. Raises CommandFailed if a region is missing from the output."""
+    if len(failures) < len(names):
+        failures = {name: failure for name, failure in failures.items() if not is_not_found(failure)}
+    if not failures:
+        return EXIT_OK
+    message = "; ".join(about_region(name, failure) for name, failure in failures.items())
+    raise CommandFailed(asked, message, max(failure.exit_code for failure in failures.values()))

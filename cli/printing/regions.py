@@ -1,0 +1,26 @@
+"""What the other regions have reported, for `status`."""
+
+from __future__ import annotations
+
+from cli.printing import output, words
+from proto.regions_api_pb2 import ListRegionsReply
+from proto.regions_pb2 import Region
+
+
+def print_peers(listed: ListRegionsReply) -> None:
+    if listed.regions:
+        print()
+        rows = (_row(region, listed.now_unix_ms) for region in listed.regions)
+        output.print_table(("REGION", "STATE", "SINCE", "NODES READY", "ALERTS", "PROBLEM"), rows)
+
+
+def _row(region: Region, now_unix_ms: int) -> tuple[str, ...]:
+    health, known = region.report.health, region.state == Region.STATE_ANSWERING and region.report.HasField("health")
+    return (
+        region.meta.name,
+        words.enum(Region.State.DESCRIPTOR, region.state),
+        words.age(region.state_since_unix_ms, now_unix_ms),
+        f"{health.nodes_ready}/{health.nodes}" if known else "-",
+        str(health.alerts_firing) if known else "-",
+        region.problem,
+    )
