@@ -76,7 +76,8 @@ def find(
 
 def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:
     """NAME.REGION.yaml or .yml beside each NAME.yaml, in the order of `paths`."""
-    given, found = [joined(here, each) for each in paths if each != STANDARD_INPUT], []
+    given = [joined(here, each) for each in paths if each != STANDARD_INPUT]
+    found: list[str] = []
     for path in map(Path, given if region else ()):
         endings = dict.fromkeys((path.suffix, ".yaml", ".yml"))
         beside = (path.with_name(f"{path.stem}.{region}{ending}") for ending in endings)

@@ -15,7 +15,8 @@ from proto import control_pb2
 
 def _images_of(app: control_pb2.AppSpec) -> list[str]:
     containers = [spec.container for spec in app.services.values()]
-    return sorted({part.image for each in containers for part in (each, *each.init_tasks)} - {""})
+    of_init_tasks = {init.image for each in containers for init in each.init_tasks}
+    return sorted(({each.image for each in containers} | of_init_tasks) - {""})
 
 
 def require_loaded(

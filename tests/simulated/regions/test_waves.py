@@ -85,6 +85,7 @@ def test_a_failure_stops_the_waves_and_rolls_back(world: World) -> None:
     assert done.returncode == 7 and "eu: shop/db was removed" in done.stderr and versions(world, "eu") == ["3"]
 
 
+@pytest.mark.release
 def test_a_dark_region_delays_no_other(world: World) -> None:
     eu = world["eu"]
     load(world, "all")
@@ -132,6 +133,7 @@ def test_listings_show_all_regions_and_name_a_dark_one(world: World) -> None:
         assert done.returncode == 3 and done.stdout and "region ap does not answer" in done.stderr
 
 
+@pytest.mark.release
 def test_a_rollback_restores_configs_and_passes_over_a_lost_region(world: World) -> None:
     eu, path = world["eu"], world["eu"].folder / "compose.yaml"
     app = "name: shop\nservices:\n  web: {{image: 'static-web:1', configs: [c]}}\nconfigs: {{c: {{content: {}}}}}\n"
