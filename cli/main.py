@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import os
 import shlex
@@ -25,6 +27,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return _main(given)
     with harmless_streams():
         return _main(given)
+
+
+def program() -> int:
+    """`main` as a process of its own."""
+    code = main()
+    if code == EXIT_INTERRUPTED:
+        # Ctrl-C can leave a call of gRPC half made, and the interpreter would wait for it as it shuts down.
+        atexit._run_exitfuncs()
+        _flush()
+        os._exit(code)
+    gc.freeze()  # the collections at exit would only delay it
+    return code
 
 
 def _main(given: list[str]) -> int:
@@ -94,4 +108,4 @@ def _flush() -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(program())

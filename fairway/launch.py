@@ -16,9 +16,7 @@ YOUNG_OBJECTS_MAX = 100_000  # between two collections; with Python's 700 they t
 
 
 def fairway() -> int:
-    code = _run("cli.main")
-    gc.freeze()  # the collections at exit would only delay it
-    return code
+    return _run("cli.main", "program")
 
 
 def fairwayd() -> int:
@@ -29,10 +27,10 @@ def fairway_upgrade_host() -> int:
     return _run("daemon.upgrade.main")
 
 
-def _run(module: str) -> int:
+def _run(module: str, function: str = "main") -> int:
     if os.path.isdir(os.path.join(FOLDER, "cli")):  # noqa: PTH112, PTH118 else the source tree is on the path already
         sys.path.insert(0, FOLDER)
     gc.set_threshold(YOUNG_OBJECTS_MAX)
-    code = importlib.import_module(module).main()
+    code = getattr(importlib.import_module(module), function)()
     assert isinstance(code, int)
     return code

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import time
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from proto.rules.paths import inner_pool_clash
 
 ENCRYPTIONS = {
     "none": objects_pb2.ENCRYPTION_NONE,
@@ -51,6 +53,8 @@ def _update(
 ) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
+    if request.encryption == objects_pb2.ENCRYPTION_WIREGUARD:
+        _warn_of_clash(cluster, asked)
     reply = cluster.ask(asked).UpdateEncryption(request)
     if not options.detach:
         try:
@@ -60,6 +64,14 @@ def _update(
             return EXIT_INTERRUPTED
     _show(options, reply)
     return EXIT_OK
+
+
+def _warn_of_clash(cluster: Cluster, asked: str) -> None:
+    """Not being able to list the hosts is no reason to refuse the change."""
+    with contextlib.suppress(CommandFailed):
+        nodes = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).nodes
+        if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
+            output.warn(f"{clash}; other hosts may no longer reach it")
 
 
 def _wait(

@@ -64,6 +64,7 @@ def trigger(options: argparse.Namespace) -> int:
             if line.mark == "failed":
                 raise CommandFailed(asked, f"{line.text}; see: fairway logs {name}", EXIT_TASKS_FAILED)
     except WaitedTooLong:
+        live.give_up()
         message = f"not done after {words.exact_duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:

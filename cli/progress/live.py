@@ -32,6 +32,11 @@ class Live:
                 self.note(line)
         self.stream.flush()
 
+    def give_up(self) -> None:
+        """Says what the command was waiting for; a terminal shows that already."""
+        for line in self._news.unsaid():
+            self.note(line)
+
     def note(self, line: str, details: Iterable[str] = ()) -> None:
         """A line that stays, with the time since the start, and lines below it."""
         stamp = f"{time.monotonic() - self._began_s:6.1f}s"

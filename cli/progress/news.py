@@ -17,14 +17,25 @@ class _Said:
     at_s: float
 
 
+def _waiting(line: Line) -> str:
+    return "; ".join([f"{line.name}: waiting, {line.text}", *line.reasons])
+
+
 class News:
     def __init__(self) -> None:
         self._said: dict[str, _Said] = {}
+        self._last = Progress(())
+
+    def unsaid(self) -> list[str]:
+        """What is still waited for, when the command gives up."""
+        return [
+            _waiting(line) for line in self._last.lines if line.mark == "going" and line != self._said[line.name].line
+        ]
 
     def of(self, progress: Progress, elapsed_s: float) -> list[str]:
         """The reasons of a failure are left to the command's error."""
         found = [f"{name}: gone" for name in self._said.keys() - {line.name for line in progress.lines}]
-        before, self._said = self._said, {}
+        before, self._said, self._last = self._said, {}, progress
         for line in progress.lines:
             said = before.get(line.name, _Said(None, elapsed_s))
             if line.mark != "going":
@@ -34,7 +45,7 @@ class News:
             elif said.line is not None and said.line.mark != "going":
                 said = _Said(None, elapsed_s)
             elif elapsed_s - said.at_s >= (UNCHANGED_WAIT_S if line == said.line else LONG_WAIT_S):
-                found.append("; ".join([f"{line.name}: waiting, {line.text}", *line.reasons]))
+                found.append(_waiting(line))
                 said = _Said(line, elapsed_s)
             self._said[line.name] = said
         return found

@@ -56,6 +56,7 @@ class Following:
         try:
             self._wait(cluster, started + timeout_ms / 1000, live)
         except WaitedTooLong:
+            live.give_up()
             waited = words.exact_duration(timeout_ms)
             message = f"not done after {waited}; it continues in the cluster: fairway ps {app}"
             raise CommandFailed(self.asked, message, EXIT_TIMED_OUT) from None

@@ -53,7 +53,7 @@ class ControlImageUpdates:
         ]
         if request.app and not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
-        for update in await self._updates.check(services, not call.access.rights.is_admin):
+        for update in await self._updates.check(services, importer_of(call.access).limited):
             await send(update)
 
 

@@ -16,6 +16,7 @@ from daemon.volumes.space import is_full
 from daemon.webhooks.events import wants
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
+from proto.doctor_pb2 import FINDING_LEVEL_INFO
 from proto.host_pb2 import TaskReport
 from proto.storage_pb2 import Storage
 from proto.webhooks_pb2 import Webhook
@@ -55,7 +56,7 @@ class Watched(Model):
     def findings(self):
         volumes = list(self.store.table(objects.Volume))
         facts = ClusterFacts([], {}, RaftStatusReply(quorum=True), [], [], self.now_unix_ms, volumes=volumes)
-        return [each.message for each in cluster_findings(facts)]
+        return [each.message for each in cluster_findings(facts) if each.level != FINDING_LEVEL_INFO]
 
     def sent(self):
         """What a webhook with the default settings gets about volumes."""
