@@ -11,14 +11,14 @@ import sys
 import tempfile
 from pathlib import Path
 
-SOURCE = Path(__file__).resolve().parent.parent
+from building import SOURCE, say, settings, wheel_of
+
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "spec", "proto", "web", "docs")
 LEFT_OUT = ("__pycache__", "node_modules", "src", "tools", "package*.json", "tsconfig*.json", "*.pyi", "development")
 LIBRARIES = ("grpcio", "protobuf", "cryptography", "ruamel.yaml", "trio", "hypercorn")  # as setup.cfg has them
 # RE2 has no build for musl, and a requirement cannot tell that from other Linux: there it is an extra.
 RE2 = "google-re2"
-BUILD_SECONDS_MAX = 300
 
 
 def main() -> None:
@@ -27,15 +27,16 @@ def main() -> None:
     output = parser.parse_args().output
     try:
         with tempfile.TemporaryDirectory(prefix="fairway-client-") as work:
-            wheel = _build(Path(work))
+            wheel = build_wheel(Path(work))
             output.mkdir(parents=True, exist_ok=True)
             sys.stdout.write(f"{shutil.copy(wheel, output)}\n")
     except (OSError, subprocess.SubprocessError) as error:
         sys.exit(f"./run package --client: {error}")
 
 
-def _build(work: Path) -> Path:
+def build_wheel(work: Path) -> Path:
     """The launcher holds the other folders, as in the whole package."""
+    say("building the wheel of the client")
     left_out = shutil.ignore_patterns(*LEFT_OUT)
     shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
     for folder in FOLDERS:
@@ -44,14 +45,11 @@ def _build(work: Path) -> Path:
         shutil.copy(SOURCE / name, work)
     with (work / "setup.cfg").open("w") as file:
         _settings().write(file)
-    command = [sys.executable, "-m", "pip", "-qq", "wheel", "--no-deps", "--no-build-isolation", "-w", work, work]
-    subprocess.run([*map(str, command)], timeout=BUILD_SECONDS_MAX, check=True)
-    return next(work.glob("*.whl"))
+    return wheel_of(work, work)
 
 
 def _settings() -> configparser.ConfigParser:
-    whole, own = configparser.ConfigParser(), configparser.ConfigParser()
-    whole.read(SOURCE / "setup.cfg")
+    whole, own = settings(), configparser.ConfigParser()
     required = {re.split(r"[\s<>=]", line)[0]: line for line in whole["options"]["install_requires"].splitlines()}
     own["metadata"] = {
         **whole["metadata"],

@@ -59,7 +59,7 @@ def package(name: str) -> Path:
             assert text.count(before) == 1, f"{file} has changed: mend BUILDS"
             (source / file).write_text(text.replace(before, after))
         options = ["--output", folder(), "--sign", folder() / "key.pem"]
-        command = [sys.executable, "-P", source / "packaging/deb.py", *options]
+        command = [sys.executable, source / "packaging/deb.py", *options]
         return Path(subprocess.check_output(command, text=True, timeout=BUILD_SECONDS_MAX).strip())
 
 

@@ -97,7 +97,7 @@ expect "repairs of devices, as after udev" "" "$(journalctl --no-pager -u fairwa
 def run(folder: Path) -> dict[str, str]:
     tree = guests.tree("qemu", "13", _PACKAGES)
     files = folder / "files"
-    build = [sys.executable, "-P", SOURCE / "packaging/deb.py", "--output", files]
+    build = [sys.executable, SOURCE / "packaging/deb.py", "--output", files]
     subprocess.run(build, check=True, timeout=builds.BUILD_SECONDS_MAX)
     shutil.copy(images.build("static-web"), files / "image.tar")
     for name, text in _FILES.items():

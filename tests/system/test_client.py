@@ -32,7 +32,7 @@ def output_of(*command: str | Path) -> str:
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> str:
     folder = tmp_path_factory.mktemp("client")
-    return output_of(sys.executable, "-P", ROOT / "packaging/client.py", "--output", folder).strip()
+    return output_of(sys.executable, ROOT / "packaging/client.py", "--output", folder).strip()
 
 
 @pytest.mark.parametrize("system", ["macosx_11_0_x86_64", "macosx_11_0_arm64", "win_amd64", "musllinux_1_2_x86_64"])

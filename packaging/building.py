@@ -1,0 +1,50 @@
+"""What the builds of the packages share: the source tree, wheels, programs and progress."""
+
+from __future__ import annotations
+
+import configparser
+import hashlib
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+SOURCE = Path(__file__).resolve().parent.parent
+PACKAGING = SOURCE / "packaging"
+COMMAND_SECONDS_MAX = 900
+PIP = (sys.executable, "-m", "pip", "--quiet", "--quiet")
+_BEGAN_S = time.monotonic()
+
+
+def say(step: str) -> None:
+    sys.stderr.write(f"{time.monotonic() - _BEGAN_S:4.0f} s  {step}\n")
+
+
+def settings() -> configparser.ConfigParser:
+    found = configparser.ConfigParser()
+    found.read(SOURCE / "setup.cfg")
+    return found
+
+
+def wheel_of(project: Path, folder: Path) -> Path:
+    """Builds a project into `folder`, which has no other wheel."""
+    run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "-w", folder, project)
+    return next(folder.glob("*.whl"))
+
+
+def whole_wheel(work: Path) -> Path:
+    """From a copy, because setuptools writes beside what it builds."""
+    say("building the wheel of Fairway")
+    left_out = shutil.ignore_patterns(".*", "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
+    shutil.copytree(SOURCE, work / "source", ignore=left_out)
+    return wheel_of(work / "source", work / "wheel")
+
+
+def digest(path: Path, algorithm: str = "sha256") -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, algorithm).hexdigest()
+
+
+def run(*command: str | Path) -> str:
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=COMMAND_SECONDS_MAX, check=True).stdout

@@ -1,0 +1,63 @@
+"""`./run release`: builds all files of a release."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import apt_repository
+import client
+import deb
+import libraries
+from building import digest, say, settings, whole_wheel
+
+KEY_DEFAULT = "~/.config/fairway-release/key.asc"
+
+
+def main() -> None:
+    description = "Build the Debian package, both wheels, an SBOM, checksums and a signed apt repository."
+    parser = argparse.ArgumentParser(prog="./run release", description=description)
+    deb.add_options(parser)
+    about_key = f"OpenPGP secret key that signs the repository and the checksums (default: {KEY_DEFAULT}, made once)"
+    parser.add_argument("--key", type=Path, metavar="FILE", help=about_key)
+    arguments = parser.parse_args()
+    key = arguments.key or Path(KEY_DEFAULT).expanduser()
+    create = arguments.key is None and not key.exists()
+    say(f"making the signing key {key}; keep it, since hosts will trust only this key" if create else f"key: {key}")
+    os.umask(0o022)
+    try:
+        with (
+            apt_repository.signer(key, create=create) as signer,
+            tempfile.TemporaryDirectory(prefix="fairway-release-") as work,
+        ):
+            made = _build(Path(work), arguments, signer)
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        sys.exit(f"./run release: {error}")
+    sys.stdout.writelines(f"{path}\n" for path in made)
+
+
+def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Signer) -> list[Path]:
+    output: Path = arguments.output
+    output.mkdir(parents=True, exist_ok=True)
+    version, whole = settings()["metadata"]["version"], whole_wheel(work)
+    package = deb.build_package(work, whole, output, arguments.sign)
+    wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client"))]
+    say("writing the SBOM and the checksums")
+    sbom, sums = package.with_suffix(".cdx.json"), output / "SHA256SUMS"
+    sbom.write_text(json.dumps(libraries.sbom(libraries.shipped(), version, package), indent=2) + "\n")
+    files = [package, *wheels, sbom]
+    sums.write_text("".join(f"{digest(path)}  {path.name}\n" for path in files))
+    signer.sign(sums, sums.with_suffix(".asc"))
+    say("writing the apt repository")
+    apt_repository.publish(output / "apt", package, signer)
+    return [*files, sums, sums.with_suffix(".asc"), output / "apt"]
+
+
+if __name__ == "__main__":
+    main()
