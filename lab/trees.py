@@ -36,7 +36,7 @@ _PACKAGES = (
     ),  # so far what install.sh asks for
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
-    "systemd",
+    *("sudo", "systemd"),
 )
 # Programs of packages run without a network: on the machine, nothing may change by their installation.
 _INSTALL = r"""

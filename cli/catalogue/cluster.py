@@ -21,6 +21,22 @@ from cli.catalogue.command import (
 
 _REASON = option("--reason", metavar="TEXT", default="", help="tell other operators why; shown by node ls and show")
 
+_INSTALL = (
+    option(
+        "--from",
+        dest="source",
+        metavar="URL|FILE",
+        default="",
+        help="apt repository, or .deb on this machine, to install from if the host lacks Fairway",
+    ),
+    option(
+        "--repository-key",
+        metavar="FILE",
+        default="",
+        help="public key of the repository (default with https: its fairway.asc)",
+    ),
+)
+
 CLUSTER: tuple[Command, ...] = (
     Command(
         "status",
@@ -31,10 +47,16 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "init",
-        "cli.commands.cluster:init",
-        "Create a cluster with this host as its first member.",
-        ("fairway init", "fairway init --name prod --address 192.0.2.1"),
+        "cli.commands.over_ssh:init",
+        "Create a cluster on this host, or on another one over SSH.",
         (
+            "fairway init",
+            "fairway init --name prod --address 192.0.2.1",
+            "fairway init root@host-1 --from https://apt.example.com/fairway",
+        ),
+        (
+            option("host", metavar="USER@HOST", nargs="?", help="the first host (default: this one)"),
+            *_INSTALL,
             option("--name", default="fairway", help="name of the cluster"),
             option("--address", default="", help="address at which other hosts reach this one"),
             PUBLIC_ADDRESS,
@@ -80,6 +102,25 @@ CLUSTER: tuple[Command, ...] = (
         ("fairway leave", "fairway leave --force"),
         (
             flag("-f", "--force", help="leave even with running tasks or volume data, or as the last member"),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "node add",
+        "cli.commands.over_ssh:add",
+        "Install Fairway on hosts over SSH, and join them to the cluster.",
+        (
+            "fairway node add root@host-2 root@host-3 --from https://apt.example.com/fairway",
+            "fairway node add anna@host-6:2222 --role worker --from fairway_0.7.0_amd64.deb",
+        ),
+        (
+            option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
+            *_INSTALL,
+            option("--role", choices=["voter", "worker"], help="default: voter until there are five, then worker"),
+            option("--name", default="", help="name of the node (default: its host name)"),
+            option("--address", default="", help="address at which other hosts reach this one"),
+            PUBLIC_ADDRESS,
+            LABEL,
             OUTPUT,
         ),
     ),

@@ -28,10 +28,10 @@ MEMBERSHIP_SECONDS_MAX = 120.0
 TOKEN_CHARACTERS_MAX = 4096
 
 
-def init(options: argparse.Namespace) -> int:
+def initialise_request(options: argparse.Namespace) -> control_pb2.InitialiseRequest:
     if not 0 <= options.vxlan_port <= 65535:
         raise CommandFailed("--vxlan-port", f"{options.vxlan_port} is not between 1 and 65535", EXIT_USAGE)
-    request = control_pb2.InitialiseRequest(
+    return control_pb2.InitialiseRequest(
         cluster_name=options.name,
         node_name=options.node_name,
         address=options.address,
@@ -47,12 +47,20 @@ def init(options: argparse.Namespace) -> int:
         labels=labels_of(options.label),
         strict=options.strict,
     )
-    daemon = connect_local(options)
-    require_public_addresses(daemon, options.public_address)
+
+
+def make_cluster(daemon: Cluster, request: control_pb2.InitialiseRequest) -> control_pb2.InitialiseReply:
+    require_public_addresses(daemon, request.public_address)
     warn_about_host(daemon)
     reply = daemon.ask_local("make a cluster").Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    if options.strict and reply.voter_token:
+    if request.strict and reply.voter_token:
         output.warn("the cluster is not strict: this host's fairwayd is too old for --strict")
+    return reply
+
+
+def init(options: argparse.Namespace) -> int:
+    request = initialise_request(options)
+    reply = make_cluster(connect_local(options), request)
     context = "" if options.no_context else store_context(options.name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})

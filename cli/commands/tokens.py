@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import time
+from collections.abc import Iterable
 
 from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
@@ -20,7 +21,7 @@ from spec.http.service import INGRESS_LABEL
 
 _ASKED = "create a token"
 _VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
-_ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
+ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
 
 def create(options: argparse.Namespace) -> int:
@@ -65,7 +66,7 @@ def create(options: argparse.Namespace) -> int:
 def _request(options: argparse.Namespace) -> control_pb2.CreateTokenRequest:
     remove_after = options.remove_after
     return control_pb2.CreateTokenRequest(
-        role=_ROLES[options.role or "voter"],
+        role=ROLES[options.role or "voter"],
         valid_ms=0 if options.valid is None else option_duration_ms("--valid", options.valid),
         name=options.name,
         uses_max=options.uses,
@@ -90,11 +91,15 @@ def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_p
 
 def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
     voters = sorted((node for node in reply.nodes if node.meta.id in reply.voters), key=lambda node: node.meta.name)
-    found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
-    addresses = [place_text(host, port) if port else host for host, port in found if host]
+    addresses = join_addresses(reply, voters)
     if not addresses:
         raise CommandFailed(_ASKED, "no voter has an address that new hosts reach; give one with --address")
     return addresses
+
+
+def join_addresses(reply: control_pb2.GetClusterReply, voters: Iterable[objects_pb2.Node]) -> list[str]:
+    found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
+    return [place_text(host, port) if port else host for host, port in found if host]
 
 
 def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:

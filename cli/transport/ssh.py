@@ -74,10 +74,14 @@ class Destination:
         return cls(match["host"] or match["ipv6"], match["user"] or "", int(match["port"] or 0), match["socket"] or "")
 
     def arguments(self, *, prompts: bool) -> list[str]:
+        return [*self.login(prompts=prompts), *REMOTE_COMMAND, *(("--socket", self.socket) if self.socket else ())]
+
+    def login(self, *, prompts: bool) -> list[str]:
+        """The arguments of ssh before the remote command."""
         words = [f"-o{option}" for option in (*_OPTIONS, *(() if prompts else ("BatchMode=yes",)))]
         words += ["-l", self.user] if self.user else []
         words += ["-p", str(self.port)] if self.port else []
-        return [*words, "--", self.host, *REMOTE_COMMAND, *(("--socket", self.socket) if self.socket else ())]
+        return [*words, "--", self.host]
 
 
 def is_url(text: str) -> bool:
@@ -171,11 +175,11 @@ class Tunnel:
 
     def why_closed(self) -> str:
         self._status()
-        return f"{self._url}: the connection was closed ({_tail(self._errors) or 'fairwayd may be restarting'})"
+        return f"{self._url}: the connection was closed ({tail(self._errors) or 'fairwayd may be restarting'})"
 
     def _why_not_started(self, output: bytes) -> str:
         status = self._status()
-        said = _tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
+        said = tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
             return f"{self._url}: ssh failed: {said}"
         if status == EXIT_NOT_FOUND:
@@ -231,7 +235,7 @@ def _stop(process: subprocess.Popen[bytes], remote: socket.socket) -> None:
         process.wait()
 
 
-def _tail(file: IO[bytes]) -> str:
+def tail(file: IO[bytes]) -> str:
     file.seek(max(0, os.fstat(file.fileno()).st_size - ERROR_BYTES_MAX))
     return _lines(file.read(ERROR_BYTES_MAX))
 

@@ -1,0 +1,146 @@
+"""`init HOST` and `node add`: setting up a cluster from another machine. Tokens travel only inside API calls."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+
+from cli import contexts, installing
+from cli.commands.cluster import MEMBERSHIP_SECONDS_MAX, initialise_request, labels_of, make_cluster, store_context
+from cli.commands.cluster import init as init_here
+from cli.commands.doctor import warn_about_host
+from cli.commands.tokens import ROLES, join_addresses
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import TOKEN_LIMITS_LEVEL, require_level, require_public_addresses
+from cli.printing import output
+from cli.transport.targets import Target, stored_target
+from proto import control_pb2, objects_pb2
+from proto.contexts_pb2 import CreateContextRequest
+from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
+
+VOTERS_BY_DEFAULT_MAX = 5
+TOKEN_VALID_MS = 10 * 60_000
+
+
+def init(options: argparse.Namespace) -> int:
+    """Without a host, on this one."""
+    if options.host is None:
+        if options.source or options.repository_key:
+            raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
+        return init_here(options)
+    request, url = initialise_request(options), installing.url_of(options.host)
+    asked = f"make a cluster on {options.host}"
+    if not options.no_context:
+        contexts.check_name(options.name)
+    installing.install(url, installing.source_of(options.source, options.repository_key))
+    with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
+        cluster_id = _cluster_of(host, asked).cluster_id
+        created = not cluster_id
+        if created:
+            reply = make_cluster(host, request)
+            cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
+        else:
+            name = host.read(asked).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
+            if name != options.name:
+                raise CommandFailed(asked, f"it is in the cluster {name}; for a context of that one, add --name {name}")
+            context = "" if options.no_context else _context_of(host, name, cluster_id)
+    text = f"The cluster {options.name} is up on {options.host}."
+    if not created:
+        text = f"{options.host} is already in the cluster {options.name}; its settings were not changed."
+    if context:
+        _use(context, url)
+        text += f"\nCommands now go to the context {context}.\nNext: fairway node add USER@HOST, fairway status"
+    return output.print_result(options, {"cluster_id": cluster_id, "context": context, "created": created}, text)
+
+
+def _cluster_of(host: Cluster, asked: str) -> control_pb2.LocalStatusReply:
+    """Its status; empty unless it is a member."""
+    status = host.ask_local(asked).Status(control_pb2.LocalStatusRequest())
+    return status if status.phase in ("member", "starting") else control_pb2.LocalStatusReply()
+
+
+def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
+    """The stored one, or else a new admin's: an earlier run may have ended before it stored any."""
+    known = contexts.read(contexts.folder_of(os.environ))
+    for context in known.known.values():
+        if context.cluster_id == cluster_id:
+            return context.name
+    key = new_private_key()
+    request = CreateContextRequest(request_pem=certificate_request_pem(key))
+    reply = host.ask_local("create a context").CreateContext(request)
+    pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
+    return contexts.add(known, name, list(reply.voter_addresses), pem, cluster_id, reply.voter_addresses)
+
+
+def _use(context: str, url: str) -> None:
+    known = contexts.read(contexts.folder_of(os.environ))
+    contexts.use(known, context)
+    try:
+        with contextlib.closing(Cluster(stored_target(known, context))) as cluster:
+            cluster.open("this machine cannot reach the cluster's API")
+    except CommandFailed as failure:
+        output.warn(
+            f"{failure}\nAdd an address that it reaches: fairway context update {context} --add-address HOST\n"
+            f"Or go through ssh: fairway context add {context}-ssh {url} && fairway context use {context}-ssh"
+        )
+
+
+def add(options: argparse.Namespace) -> int:
+    urls = [installing.url_of(each) for each in options.hosts]
+    if len(urls) > 1 and (options.name or options.address or options.public_address not in ("", "auto")):
+        raise CommandFailed("node add", "--name, --address and --public-address are for one host at a time", EXIT_USAGE)
+    request = control_pb2.JoinClusterRequest(
+        node_name=options.name,
+        advertise_address=options.address,
+        public_address=options.public_address,
+        labels=labels_of(options.label),
+    )
+    source, cluster = installing.source_of(options.source, options.repository_key), connect(options, all_tenants=True)
+    require_level(cluster, "add a node", TOKEN_LIMITS_LEVEL, "tokens for one host")
+    results = []
+    for given, url in zip(options.hosts, urls, strict=True):
+        installing.install(url, source)
+        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
+            node_id, role = _join(cluster, host, f"add {given}", request, options.role)
+        results.append({"host": given, "node_id": node_id, "joined": bool(role)})
+        if options.output != "json":
+            print(f"{given} joined as a {role}." if role else f"{given} is already in the cluster.", flush=True)
+    if options.output == "json":
+        output.print_json(results)
+    return EXIT_OK
+
+
+def _join(
+    cluster: Cluster, host: Cluster, asked: str, template: control_pb2.JoinClusterRequest, role: str | None
+) -> tuple[str, str]:
+    """Returns the node's ID, and its role if it joined now."""
+    state, status = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()), _cluster_of(host, asked)
+    if status.cluster_id:
+        if status.cluster_id != state.cluster.meta.id:
+            raise CommandFailed(asked, "it is in another cluster; run 'fairway leave' on it first")
+        if all(node.meta.id != status.node_id for node in state.nodes):
+            raise CommandFailed(asked, "it was removed from this cluster; run 'fairway leave --force' on it first")
+        return status.node_id, ""
+    voters = [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
+    role = role or ("voter" if len(voters) < VOTERS_BY_DEFAULT_MAX else "worker")
+    up = [node for node in voters if node.meta.id in state.voters and node.state != objects_pb2.NODE_STATE_DOWN]
+    addresses = join_addresses(state, sorted(up, key=lambda node: node.meta.id != state.leader_id))
+    if not addresses:
+        raise CommandFailed(asked, "no voter has an address that new hosts reach; use 'fairway join' on the host")
+    require_public_addresses(host, template.public_address)
+    warn_about_host(host)
+    wanted = control_pb2.CreateTokenRequest(role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1)
+    token = cluster.ask(asked).CreateToken(wanted)
+    request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
+    request.MergeFrom(template)
+    try:
+        reply = host.ask_local(asked).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
+    except CommandFailed:
+        with contextlib.suppress(CommandFailed):  # it expires soon in any case
+            cluster.ask(asked).RevokeToken(control_pb2.RevokeTokenRequest(token=token.token.meta.id))
+        raise
+    for warning in reply.warnings:
+        output.warn(warning)
+    return reply.node_id, role

@@ -1,0 +1,185 @@
+"""Installs Fairway on a server through the user's own `ssh`."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.transport import ssh
+from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
+
+INSTALL_SECONDS_MAX = 1800
+FETCH_SECONDS_MAX = 30
+KEY_BYTES_MAX = 1 << 20
+_EXIT_ABSENT, _EXIT_NO_SUDO, _EXIT_NO_APT = 90, 91, 92
+_REPOSITORY = re.compile(r"https?://[\w.:\[\]-]+(/[\w./~%+-]*)?", re.ASCII)
+_KEY = re.compile(rb"-----BEGIN PGP PUBLIC KEY BLOCK-----.*-----END PGP PUBLIC KEY BLOCK-----", re.DOTALL)
+_DEB_MAGIC = b"!<arch>\ndebian-binary"
+
+# The scripts pass through the user's login shell, so they are sent as one line and have no backslashes.
+_AS_ROOT = f"""
+[ "$(id -u)" != 0 ] || exec sh -ec "$@"
+sudo -n true || exit {_EXIT_NO_SUDO}
+exec sudo -n sh -ec "$@"
+"""
+_START = """
+systemctl is-active --quiet fairwayd || systemctl start fairwayd || { journalctl -u fairwayd -n 10 -o cat; exit 1; }
+"""
+# A package whose installation was interrupted counts as absent; Fairway from install.sh counts as present.
+_LOOK = f"""
+state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
+[ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
+{_START}"""
+_PREPARE = f"""
+command -v apt-get >/dev/null || exit {_EXIT_NO_APT}
+export DEBIAN_FRONTEND=noninteractive
+apt="apt-get -q -y -o DPkg::Lock::Timeout=600 -o Dpkg::Options::=--force-confold"
+folder=$(mktemp -d /var/tmp/fairway.XXXXXX)
+trap 'rm -rf "$folder"' EXIT
+trap 'exit 1' HUP INT TERM PIPE
+chmod 755 "$folder"
+umask 022
+cat >"$folder/input"
+dpkg --force-confold --configure -a || true
+$apt update || true
+"""
+_FROM_FILE = f"""{_PREPARE}
+mv "$folder/input" "$folder/fairway.deb"
+$apt install --reinstall --no-remove "$folder/fairway.deb"
+{_START}"""
+# The source is added only once it works, or it would break the host's own updates.
+_FROM_REPOSITORY = f"""{_PREPARE}
+[ -s /etc/ssl/certs/ca-certificates.crt ] || $apt install ca-certificates
+mv "$folder/input" "$folder/key.asc"
+mkdir "$folder/lists"
+echo "deb [signed-by=$folder/key.asc] $1 {SUITE} {COMPONENT}" >"$folder/trial.list"
+update="$apt update --error-on=any -o Dir::Etc::SourceParts=- -o APT::Get::List-Cleanup=0"
+$update -o Dir::Etc::SourceList="$folder/trial.list" -o Dir::State::Lists="$folder/lists"
+install -D -m 644 "$folder/key.asc" /etc/apt/keyrings/{KEY_FILE}
+echo "deb [signed-by=/etc/apt/keyrings/{KEY_FILE}] $1 {SUITE} {COMPONENT}" >/etc/apt/sources.list.d/fairway.list
+$update -o Dir::Etc::SourceList=/etc/apt/sources.list.d/fairway.list
+$apt install --reinstall --no-remove fairway
+{_START}"""
+
+
+@dataclass(frozen=True)
+class Source:
+    """A package on this machine, or a repository with its public key."""
+
+    place: str
+    key: bytes = b""
+
+
+def source_of(place: str, key_file: str) -> Source | None:
+    """Checks --from and --repository-key before any host is changed."""
+    if "://" in place:
+        if not _REPOSITORY.fullmatch(place) or place.endswith(".deb"):
+            problem = "give the http(s) URL of an apt repository, without a password or query, or a local .deb file"
+            raise CommandFailed("--from", problem, EXIT_USAGE)
+        place = place.rstrip("/")
+        return Source(place, _key(place, key_file))
+    if key_file:
+        raise CommandFailed("--repository-key", "it needs --from URL", EXIT_USAGE)
+    if place and _read(place, len(_DEB_MAGIC)) != _DEB_MAGIC:
+        raise CommandFailed("--from", f"{place} is not a Debian package", EXIT_USAGE)
+    return Source(place) if place else None
+
+
+def _key(repository: str, file: str) -> bytes:
+    if not file and not repository.startswith("https://"):
+        raise CommandFailed("--from", f"an http URL needs --repository-key FILE, a copy of its {KEY_FILE}", EXIT_USAGE)
+    url = f"{repository}/{KEY_FILE}"
+    found = _KEY.search(_read(file, KEY_BYTES_MAX) if file else _fetch(url))
+    if found is None:
+        raise CommandFailed(file or url, "this is not a public key as 'gpg --export --armor' writes it", EXIT_USAGE)
+    return found[0].replace(b"\r\n", b"\n") + b"\n"
+
+
+def _read(path: str, bytes_max: int) -> bytes:
+    try:
+        with Path(path).open("rb") as file:
+            return file.read(bytes_max)
+    except OSError as error:
+        raise CommandFailed(f"read {path}", error.strerror or str(error), EXIT_USAGE) from error
+
+
+def _fetch(url: str) -> bytes:
+    import http.client
+    import urllib.request
+
+    try:
+        with urllib.request.urlopen(url, timeout=FETCH_SECONDS_MAX) as reply:  # noqa: S310 - it is https
+            if not reply.url.startswith("https://"):
+                raise ValueError("it redirects to a URL without TLS")
+            return bytes(reply.read(KEY_BYTES_MAX))
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        raise CommandFailed(f"fetch {url}", f"{error}; check the URL, or give --repository-key FILE") from error
+
+
+def url_of(host: str) -> str:
+    """The ssh:// URL of [USER@]HOST[:PORT]."""
+    url = host if ssh.is_url(host) else f"{ssh.SCHEME}{host}"
+    with contextlib.suppress(CommandFailed):
+        if not ssh.Destination.parse(url).socket:
+            return url
+    raise CommandFailed("ssh", "write a host as [USER@]HOST[:PORT], without a password", EXIT_USAGE)
+
+
+def install(url: str, source: Source | None) -> None:
+    """Leaves fairwayd running there. A Fairway that is already installed keeps its version."""
+    destination = ssh.Destination.parse(url)
+    asked = f"install Fairway on {destination.host}"
+    status, said = _run(asked, destination, _LOOK)
+    if status == _EXIT_ABSENT:
+        if source is None:
+            raise CommandFailed(asked, "it is not installed there; give --from with a repository's URL or a .deb file")
+        print(f"{destination.host}: installing Fairway from {source.place}", file=sys.stderr, flush=True)
+        status, said = _run(asked, destination, _FROM_REPOSITORY if source.key else _FROM_FILE, source)
+    if status == _EXIT_NO_SUDO:
+        rule = f"{destination.user or 'USER'} ALL=(root) NOPASSWD: ALL"
+        raise CommandFailed(asked, f"{said}; log in as root, or allow sudo without a password in sudoers: {rule}")
+    if status == _EXIT_NO_APT:
+        raise CommandFailed(asked, "it has no apt-get; hosts need Debian 12 or 13")
+    if status == ssh.EXIT_SSH_FAILED:
+        raise CommandFailed(asked, f"ssh failed: {said}", EXIT_UNREACHABLE)
+    if status:
+        raise CommandFailed(asked, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
+
+
+def _run(asked: str, destination: ssh.Destination, script: str, source: Source | None = None) -> tuple[int, str]:
+    """As root, with the package or the key as input. Returns the exit status and the end of the output."""
+    if (program := shutil.which("ssh")) is None:
+        raise CommandFailed(asked, "this needs the program ssh; install OpenSSH's client")
+    words = ["sh", "-c", _one_line(_AS_ROOT), "sh", _one_line(script), "sh"]
+    words += [source.place] if source and source.key else []
+    command = [program, *destination.login(prompts=True), shlex.join(words)]
+    try:
+        with contextlib.ExitStack() as stack:
+            output = stack.enter_context(tempfile.TemporaryFile())  # a ControlPersist master would keep a pipe open
+            package = stack.enter_context(Path(source.place).open("rb")) if source and not source.key else None
+            done = subprocess.run(
+                command,
+                stdin=package,
+                input=None if package else source.key if source else b"",
+                stdout=output,
+                stderr=output,
+                timeout=INSTALL_SECONDS_MAX,
+                check=False,
+            )
+            return done.returncode, ssh.tail(output)
+    except subprocess.TimeoutExpired:
+        raise CommandFailed(asked, f"it took more than {INSTALL_SECONDS_MAX // 60} minutes") from None
+    except OSError as error:
+        raise CommandFailed(asked, str(error)) from error
+
+
+def _one_line(script: str) -> str:
+    return "; ".join(filter(None, script.splitlines()))

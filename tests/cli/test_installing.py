@@ -1,0 +1,52 @@
+"""What `init HOST` and `node add` check before they change a host. tests/matrix/over_ssh.py has real hosts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cli import installing
+from cli.failure import CommandFailed
+from cli.main import main
+
+KEY = b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n\nAAAA\n-----END PGP PUBLIC KEY BLOCK-----\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("init --from fairway.deb", "need a host"),
+        ("init root:secret@host", "without a password"),
+        ("init root@host --from http://127.0.0.1/apt", "needs --repository-key"),
+        ("init root@host --from https://a:secret@127.0.0.1/apt", "without a password"),
+        ("init root@host --from http://127.0.0.1/apt --repository-key text", "not a public key"),
+        ("init root@host --from text", "not a Debian package"),
+        ("init root@host --from missing.deb", "No such file"),
+        ("init root@host --repository-key text", "needs --from"),
+        ("node add root@one root@two --name same", "one host at a time"),
+    ],
+)
+def test_bad_arguments_are_refused_before_ssh(
+    line: str, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "text").write_text("hello")
+    assert main(line.split()) == 2
+    said = capsys.readouterr().err
+    assert words in said and "secret" not in said
+
+
+def test_a_key_saved_on_windows_is_taken(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(b"\xef\xbb\xbf" + KEY.replace(b"\n", b"\r\n"))
+    source = installing.source_of("http://127.0.0.1/apt/", str(tmp_path / "key"))
+    assert source == installing.Source("http://127.0.0.1/apt", KEY)
+
+
+def test_a_failure_of_ssh_is_reported_in_its_words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "ssh").write_text("#!/bin/sh\necho Host key verification failed. >&2; exit 255\n")
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(CommandFailed, match="ssh failed: Host key verification"):
+        installing.install("ssh://root@host", None)

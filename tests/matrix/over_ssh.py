@@ -1,0 +1,44 @@
+"""`init` and `node add` over ssh: with sudo, from a repository and from a file, and again after failures."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from tests.matrix.laptop import REPOSITORY, Laptop, laptop_and_servers, release
+from tests.matrix.versions import versions
+
+
+def run(debian: str, folder: Path) -> dict[str, str]:
+    with laptop_and_servers(debian, release(folder), folder) as laptop:
+        set_up(laptop)
+        return versions(laptop.lab, "host-1", "runc")
+
+
+def set_up(laptop: Laptop) -> None:
+    def says(line: str, words: str, status: int = 0) -> None:
+        said = laptop.type(f"fairway {line}", status)
+        print(f"$ fairway {line}\n{said}", flush=True)
+        assert words in said
+
+    shell, source, package = laptop.servers.shell, laptop.source, next(laptop.dist.glob("*.deb"))
+    says("init root@host-1", "give --from", 1)
+    says(f"init bob@host-1 --from {source}", "sudo without a password", 1)
+    other_key = shell("host-1", "cat /etc/apt/trusted.gpg.d/debian-archive-bookworm-stable.asc")
+    (laptop.folder / "other.asc").write_text(other_key)
+    says(f"init root@host-1 --from {REPOSITORY} --repository-key other.asc", "is not signed", 1)
+    shell("host-1", "test ! -e /etc/apt/sources.list.d/fairway.list")
+    says(f"init anna@host-1 --name prod --from {source}", "The cluster prod is up")
+    says(f"init anna@host-1 --name prod --from {source}", "already in the cluster")
+    says("init anna@host-1 --name other", "it is in the cluster prod", 1)
+    laptop.type("rm -r config")
+    says("init root@host-1 --name prod", "the context prod")
+    says(f"node add anna@host-2 --from {package} --name host-1", "host-1", 1)
+    assert "revoked" in laptop.type("fairway token ls")
+    shell("host-3", f"curl -so /root/f.deb {REPOSITORY}/pool/{package.name} && dpkg --unpack /root/f.deb")
+    says(f"node add anna@host-2 root@host-3 --from {source} --label disk=ssd", "root@host-3 joined as a voter")
+    says("node add root@host-2 root@host-3", "root@host-3 is already in the cluster")
+    laptop.servers.wait_whole()
+    assert len(json.loads(laptop.type("fairway status -o json"))["voters"]) == 3
+    assert "ssd" in laptop.type("fairway node show host-2")
+    assert "LESSER GENERAL PUBLIC" in shell("host-2", "cat /usr/share/doc/fairway/third-party-licenses.txt")
