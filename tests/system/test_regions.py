@@ -21,6 +21,14 @@ EU, US = "host-1", "host-2"
 DELAY_MS = 40
 APP = 'name: shop\nservices:\n  box: {image: "busybox:1", init: true, command: [sh, -c, "echo hello; sleep 1000"]}\n'
 
+BUILT = (
+    "name: made\nservices:\n  box: {build: {dockerfile_inline: FROM scratch}, init: true, command: [sleep, '999']}\n"
+)
+BUILDER = """#!/bin/sh
+[ "$1" != save ] || exec cat {}
+while [ $# -gt 0 ]; do [ "$1" != --iidfile ] || echo built >"$2"; shift; done
+"""
+
 
 def test_pairing_calls_and_removal(tmp_path: Path) -> None:
     with make_lab(sites="eu/fra=public,us/nyc=nat", delay_ms=DELAY_MS) as lab:
@@ -38,7 +46,7 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
 
         public = lab.public_address(US)
         token = both.fairway("region", "invite", "-q", host=EU).stdout
-        joined = both.fairway("region", "join", token, "--role", "developer", host=US)
+        joined = both.fairway("region", "join", token, "--role", "developer", "--address", public, host=US)
         assert "Paired us with eu" in joined.stdout and "has not reached" not in joined.stderr
         both.wait(lambda: both.json("region", "show", "us")["round_trip_ms"] >= DELAY_MS * 0.9, "it is measured")
         assert f"{public}:7443" in both.fairway("region", "show", "us").stdout
@@ -61,6 +69,12 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
             lines = sorted(stream.stdout.readline() for _ in range(3))
             stream.terminate()
         assert lines == [b"eu: box.1 | hello\n", b"us: box.1 | hello\n", b"us: box.2 | hello\n"]
+        builder = tmp_path / "podman"  # a stand-in, which gives busybox
+        builder.write_text(BUILDER.format(images.build("busybox")))
+        builder.chmod(0o755)
+        (tmp_path / "made.yaml").write_text(BUILT)
+        made = ["deploy", str(tmp_path / "made.yaml"), "--regions", "all", "--builder", str(builder), "--settle", "0s"]
+        assert "Regions: eu deployed, us deployed." in both.fairway(*made, host=EU).stdout
 
         lab.cut("nyc")
         assert "region us does not answer" in both.fairway("ps", host=EU).stderr
