@@ -34,7 +34,7 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import WAITERS_MAX, Check, Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
-from daemon.state.imports import concerns_imports, may_import, plan_import_addresses
+from daemon.state.imports import concerns_imports, plan_import_addresses
 from daemon.state.services import is_checked
 from proto.nodes_pb2 import Overload
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
@@ -259,6 +259,6 @@ class Leadership:
             Loop("canaries", 2, RolloutChecks(writer, loads, waking_s).work, needed=any_of(Service, is_checked)),
             Loop("rebalancing", 10, rebalancer.work, wakes=changes_to("clusters"), settle_s=0.25),
             Loop("hosts in trouble", 5, rebalancer.relieve, needed=any_of(Node, in_trouble)),
-            Loop("imports", 60, lease_imports, wakes=concerns_imports, settle_s=0.05, needed=may_import),
+            Loop("imports", 600, lease_imports, wakes=concerns_imports, settle_s=0.05),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
         ]

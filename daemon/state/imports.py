@@ -24,10 +24,6 @@ def has_calls(region: Region) -> bool:
     return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
 
 
-def may_import(store: Store) -> bool:
-    return bool(len(store.table(Region)) or store.table(objects.Lease).by("kind", IMPORT_VIP))
-
-
 def concerns_imports(batch: ChangeBatch) -> bool:
     stored = (change.after or change.before for change in batch.changes)
     return any(isinstance(e, Region) or (isinstance(e, objects.Lease) and e.kind == IMPORT_VIP) for e in stored)

@@ -55,7 +55,7 @@ def test_another_region_serves_within_ten_seconds_of_one_going_dark(world):
 def test_an_export_ends_with_its_pairing_or_its_permission(world):
     for name, region in world.clusters.items():
         region.deploy(shop(regions=["us"] if name == "ap" else ["eu", "ap"]))
-    world.wait(lambda: answerer(world, "eu", "api.shop.us") == answerer(world, "ap", "api.shop.us") == "us", "calls")
+    assert world.wait(lambda: {answerer(world, each, "api.shop.us") for each in ("eu", "ap")} == {"us"}, "calls") < 5
     web = world["eu"].serving("shop/web")[0].address
     assert not any(world["eu"].hosts[0].kernel.resolve(each, web) for each in ("api.shop.ap", "web.shop.us", "shop.us"))
     world.cut_off("eu")
