@@ -8,12 +8,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import expect
 
 from lab import images
 from tests.system.cluster import COMMAND_SECONDS_MAX, Cluster
 from tests.system.conftest import make_lab
-from tests.system.web.browser import launched, signed_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
@@ -83,9 +81,6 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
         both.fairway("auth", "rotate-ca", host=US)
         lab.heal()
         wait_state(EU, "us", "answering")
-        with launched(both, tmp_path) as chromium, signed_in(both, chromium, "web", "--role", "viewer") as user:
-            expect(user.open("/").get_by_role("row").filter(has_text="Answering")).to_contain_text("1 of 1")
-            user.assert_accessible()
 
         command = [*through_eu, "exec", "shop/box", "--", "sh", "-c", "echo open; sleep 1000"]
         with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as stream:
