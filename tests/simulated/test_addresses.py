@@ -51,7 +51,8 @@ def test_a_floating_address_stays_on_a_voter_and_the_provider_follows(make_clust
         cluster.fairway("node", "drain", name)
     cluster.wait(lambda: provider.records == {IP: ["host-4"]}, "a worker serves the routes")
     cluster.wait_steady()
-    assert f"{IP} does not serve the API" in cluster.fairway("doctor", ok=False).stdout
+    leader = cluster.wait_leader()  # a follower gets the status some milliseconds after the hook has run
+    assert f"{IP} does not serve the API" in cluster.fairway("doctor", host=leader, ok=False).stdout
     cluster.fairway("net", "address", "rm", "front")
     cluster.wait(lambda: not holders(cluster), "it is gone")
 
