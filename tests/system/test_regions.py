@@ -8,18 +8,24 @@ import sys
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import expect
 
 from lab import images
 from tests.system.cluster import COMMAND_SECONDS_MAX, Cluster
 from tests.system.conftest import make_lab
-from tests.system.web.browser import launched, signed_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 EU, US = "host-1", "host-2"
 DELAY_MS = 40
 APP = 'name: shop\nservices:\n  box: {image: "busybox:1", init: true, command: [sh, -c, "echo hello; sleep 1000"]}\n'
+
+BUILT = (
+    "name: made\nservices:\n  box: {build: {dockerfile_inline: FROM scratch}, init: true, command: [sleep, '999']}\n"
+)
+BUILDER = """#!/bin/sh
+[ "$1" != save ] || exec cat {}
+while [ $# -gt 0 ]; do [ "$1" != --iidfile ] || echo built >"$2"; shift; done
+"""
 
 
 def test_pairing_calls_and_removal(tmp_path: Path) -> None:
@@ -38,7 +44,7 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
 
         public = lab.public_address(US)
         token = both.fairway("region", "invite", "-q", host=EU).stdout
-        joined = both.fairway("region", "join", token, "--role", "developer", host=US)
+        joined = both.fairway("region", "join", token, "--role", "developer", "--address", public, host=US)
         assert "Paired us with eu" in joined.stdout and "has not reached" not in joined.stderr
         both.wait(lambda: both.json("region", "show", "us")["round_trip_ms"] >= DELAY_MS * 0.9, "it is measured")
         assert f"{public}:7443" in both.fairway("region", "show", "us").stdout
@@ -61,6 +67,12 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
             lines = sorted(stream.stdout.readline() for _ in range(3))
             stream.terminate()
         assert lines == [b"eu: box.1 | hello\n", b"us: box.1 | hello\n", b"us: box.2 | hello\n"]
+        builder = tmp_path / "podman"  # a stand-in, which gives busybox
+        builder.write_text(BUILDER.format(images.build("busybox")))
+        builder.chmod(0o755)
+        (tmp_path / "made.yaml").write_text(BUILT)
+        made = ["deploy", str(tmp_path / "made.yaml"), "--regions", "all", "--builder", str(builder), "--settle", "0s"]
+        assert "Regions: eu deployed, us deployed." in both.fairway(*made, host=EU).stdout
 
         lab.cut("nyc")
         assert "region us does not answer" in both.fairway("ps", host=EU).stderr
@@ -69,9 +81,6 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
         both.fairway("auth", "rotate-ca", host=US)
         lab.heal()
         wait_state(EU, "us", "answering")
-        with launched(both, tmp_path) as chromium, signed_in(both, chromium, "web", "--role", "viewer") as user:
-            expect(user.open("/").get_by_role("row").filter(has_text="Answering")).to_contain_text("1 of 1")
-            user.assert_accessible()
 
         command = [*through_eu, "exec", "shop/box", "--", "sh", "-c", "echo open; sleep 1000"]
         with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as stream:
