@@ -25,7 +25,7 @@ STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
 DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
 ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
 MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, new keys of routes, partial views
-SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions
+SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions, backups
 FEATURE_LEVEL = 8
 CLUSTERS = "clusters"
 
