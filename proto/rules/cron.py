@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from zoneinfo import ZoneInfo
 
 YEARS_MAX = 9  # between two moments: 29 February, around a century that has none
@@ -59,7 +59,7 @@ class Cron:
     weekdays: frozenset[int]  # 0: Sunday
     either_day: bool
     by_time: bool
-    zone: ZoneInfo
+    zone: tzinfo
 
     def next_after(self, unix_ms: int) -> int | None:
         """The first moment after `unix_ms`; None where there is none (31 February)."""
@@ -143,10 +143,10 @@ def parse(text: str, zone: str = "") -> Cron:
     )
 
 
-def parse_zone(name: str) -> ZoneInfo:
+def parse_zone(name: str) -> tzinfo:
     """An IANA name; empty: UTC. Raises UnknownZone."""
     try:
-        return ZoneInfo(name or "UTC")
+        return UTC if name in ("", "UTC") else ZoneInfo(name)  # minimal hosts have no tzdata
     except (KeyError, OSError, ValueError) as error:  # ZoneInfoNotFoundError is a KeyError
         raise UnknownZone(f"{name!r} is not a time zone that this host knows, like Europe/Berlin") from error
 

@@ -122,3 +122,12 @@ def test_a_day_that_never_comes_has_no_moment() -> None:
 def test_what_cannot_be_read_says_why(schedule: str, zone: str, words: str) -> None:
     with pytest.raises(CronError, match=words.replace("*", r"\*").replace("(", r"\(")):
         parse(schedule, zone)
+
+
+@pytest.mark.parametrize("zone", ["", "UTC"])
+def test_utc_needs_no_time_zone_database(zone, monkeypatch):
+    def missing(name):
+        raise KeyError(name)
+
+    monkeypatch.setattr("proto.rules.cron.ZoneInfo", missing)
+    assert parse("0 3 * * *", zone).next_after(0) == 3 * 3_600_000
