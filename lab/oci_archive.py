@@ -121,7 +121,7 @@ def archive(settings: ImageSettings, root: RootFilesystem) -> bytes:
             "layers": [_descriptor(_MEDIA + "layer.v1.tar", layer)],
         }
     )
-    full_name = f"docker.io/library/{settings.name}"
+    full_name = f"docker.io/{settings.name}" if "/" in settings.name else f"docker.io/library/{settings.name}"
     index = _json(
         {
             "schemaVersion": 2,
