@@ -10,7 +10,7 @@ from daemon.assembly.feature import Feature
 from daemon.assembly.parts import Parts
 from daemon.data_backup.backing_up import BackupMaker
 from daemon.data_backup.hooks import Hooks
-from daemon.data_backup.leading import BackupKeeper
+from daemon.data_backup.leading import BackupController
 from daemon.data_backup.on_host import HostBackups
 from daemon.data_backup.restoring import Restorer
 from daemon.data_backup.stored_state import StateWriter
@@ -24,8 +24,7 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     own = HostBackups(parts.keeper.host, hooks, maker, restorer, agent.running, agent.settled, repository)
     yield Feature(side_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
     if (voter := parts.voter) is not None:
-        keeper = BackupKeeper(
-            voter, repository, StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
-        )
-        handlers = [ControlDataBackups(keeper, repository), ControlBackupChecks(keeper)]
-        yield Feature(leader_loops=keeper.loops(), control_handlers=handlers)
+        state = StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
+        controller = BackupController(voter, repository, state)
+        handlers = [ControlDataBackups(controller, repository), ControlBackupChecks(controller.upkeep)]
+        yield Feature(leader_loops=controller.loops(), control_handlers=handlers)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.commands.jobs import once_of, spec_once
-from daemon.data_backup.jobs_plan import hooks_of, mounts_of, spec_for
+from daemon.data_backup.jobs_plan import hooks_of, mounts_of
 from daemon.errors import Kind, Refused
 from daemon.state.backups import find_target
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX
@@ -11,7 +11,7 @@ from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.services import is_job
 from daemon.state.tenants import tenant_of
-from daemon.state.volume_group import users_of
+from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volumes import bind
 from proto.data_backups_pb2 import BackupResult, BackupRun
 from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Volume

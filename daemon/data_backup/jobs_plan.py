@@ -14,10 +14,10 @@ from daemon.state.task_spec import named_mounts, spec_of
 from daemon.state.task_steps import stop_and_follow
 from daemon.state.tasks import alive, ended, wanted
 from daemon.state.tenants import tenant_of
-from daemon.state.volume_group import users_of
-from daemon.state.volumes import spec_of_slot, uses
+from daemon.state.volume_group import spec_for, users_of
+from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
-from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
+from proto.objects_pb2 import Mount, Service, Task, Volume
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 from raft.store import Store
@@ -28,12 +28,6 @@ from storage.mount_plan import clean_subpath
 TIMEOUT_MS_MIN = 600_000  # of a command that sets none
 TIMEOUT_FACTOR = 3  # of the time that the last backup took
 LOAD_BYTES_PER_MS = 1000  # that a load is given time for, since it may build indexes without reading
-
-
-def spec_for(service: Service, volume: Volume) -> ServiceSpec:
-    """As the tasks that have this volume run it."""
-    slot = volume.meta.name.rpartition(".")[2]
-    return spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
 
 
 def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
@@ -69,13 +63,16 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     """For a host that has yet to accept the run; without the secrets of its target."""
     status, current = volume.backup_status, level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
-    job.labels.tenant, job.labels.volume, job.labels.link = tenant_of(volume), full_name(volume), job.run.id * current
+    job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
+    if current:
+        job.labels.link = job.run.id
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
     job.reread, job.read_back = verification.damaged, verification.unrepaired
     for service, hooks in hooks_of(store, volume):
-        hooks.timeout_ms = hooks.timeout_ms or _usual_timeout_ms(volume) * current
+        if current and not hooks.timeout_ms:
+            hooks.timeout_ms = _usual_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)
         if job.run.load and hooks.HasField("load"):
             job.subpaths.extend(clean_subpath(each.subpath) for each in mounts_of(store, service, volume))

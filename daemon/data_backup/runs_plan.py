@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from copy import deepcopy
 
@@ -33,7 +34,8 @@ from spec.problems import At, Findings
 from spec.volumes.backups import DUMP, check_policy
 from spec.volumes.storage import Can, full_name, volume_and_slots
 
-RUNS_MAX = 64  # at once, that a schedule begins
+RUNS_MAX = 256  # at once, that schedules begin
+RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
 RETRY_MS_MIN, RETRY_MS_MAX = 120_000, 3_600_000
 STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
 INCOMPLETE_MAX = 100
@@ -92,7 +94,7 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 def plan_schedules(draft: Draft) -> None:
     """Begins the backups that are due. Moments that were missed are made up for once."""
     store = draft.store
-    room = RUNS_MAX - len(running(store))
+    runs = Counter(map(_share_of, running(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
     for subject in sorted(subjects, key=lambda each: status_of(each).due_unix_ms):
         if draft.full:
@@ -100,7 +102,13 @@ def plan_schedules(draft: Draft) -> None:
         if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
             break
-        room -= bool(draft.isolate(subject.meta.id, _plan_schedule, draft, subject, room > 0))
+        has_room = runs[_share_of(subject)] < RUNS_OF_SHARE_MAX and runs.total() < RUNS_MAX
+        if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, has_room):
+            runs[_share_of(subject)] += 1
+
+
+def _share_of(subject: Subject) -> tuple[str, str]:
+    return subject.meta.tenant, status_of(subject).run.target or (policy_of(subject) or BackupPolicy()).target
 
 
 def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:

@@ -10,7 +10,7 @@ from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 
 INTERVAL_MS = 86_400_000
-REST_FACTOR = 20  # of the time that a verification took, in which no backup could begin
+REST_FACTOR = 20  # of the time that a verification took
 RETRY_MS = 3_600_000
 SOON_MS = 60_000  # after what may have ended the findings; several backups are then covered at once
 
@@ -42,7 +42,7 @@ def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
     if (target := draft.store.get(BackupTarget, target_id)) is not None:
         verification = draft.edit(target).verification
         verification.due_unix_ms = draft.now_unix_ms + RETRY_MS
-        if problem and not verification.failures:
+        if not verification.failures:
             verification.failures.append(f"repository: {problem}")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from daemon.data_backup.runs_plan import why_no_data
@@ -30,27 +30,33 @@ THE_STATE = "the cluster's state"
 
 @dataclass
 class Verifier:
-    """One verification. `operators`, `hosts`: the repository with either password. `send` gets each finding of one that
-    was asked for; it is None for a scheduled one, which restores no samples."""
+    """One verification. `operators`, `hosts`: the repository with either password. Backups go on
+    meanwhile, until a repair calls `stop_backups`. `send` gets each finding of a verification that was asked for; it is
+    None for a scheduled one, which restores no samples."""
 
     store: Store
     target: BackupTarget
     operators: Repository
     hosts: Repository
     password: str
+    stop_backups: Callable[[], Awaitable[None]]
     send: Send | None = None
+    repaired: bool = False
+    packs: set[str] = field(default_factory=set)  # that the repository had before the check, or after a repair
     found: BackupVerification = field(default_factory=BackupVerification)
 
     async def verify(self, all_data: bool = False) -> BackupVerification:
-        """Raises ResticFailure or OSError where the repository cannot be reached, or is locked."""
-        snapshots = await self.hosts.snapshots()
+        """Raises ResticFailure or OSError where the repository cannot be reached or repaired."""
+        volumes = [each for each in self.store.table(Volume) if each.backup.target == self.target.meta.name]
+        target = self.store.get(BackupTarget, self.target.meta.id) or self.target
+        snapshots = await self.hosts.snapshots()  # second, so that it has the last backup of each
         try:
             await self.operators.identify()
         except ResticFailure as error:
             await self.hosts.identify()
             advice = f"give Fairway the present one: `fairway backup target create {self.target.meta.name} --replace`"
             await self._fail("password", f"it no longer opens the repository ({error}); {advice}")
-        await self._check(snapshots, all_data)
+        await self._check(all_data)
         backups = [each for each in snapshots if each.kind != IMAGE]
         mark_foreign(backups, own_cluster(self.store))
         own = [each for each in backups if not (each.foreign or each.incomplete)]
@@ -59,11 +65,11 @@ class Verifier:
             await self._tell("repository", "it has no backup of this cluster", failed=True)
         for subject, snapshot in sorted(newest.items()):
             await self._try(subject, snapshot)
-        for volume in self.store.table(Volume):
-            if volume.backup.target == self.target.meta.name and not why_no_data(volume):
+        for volume in volumes:
+            if not why_no_data(volume):
                 await self._find_last(volume, name_in_cluster(volume), snapshots)
-        if self.target.HasField("policy"):
-            await self._find_last(self.target, THE_STATE, snapshots)
+        if target.HasField("policy"):
+            await self._find_last(target, THE_STATE, snapshots)
         return self.found
 
     async def _tell(self, subject: str, message: str, failed: bool = False) -> None:
@@ -76,25 +82,29 @@ class Verifier:
             self.found.failures.append(f"{subject}: {message}")
         await self._tell(subject, message, failed=True)
 
-    async def _check(self, snapshots: Sequence[BackupSnapshot], all_data: bool) -> None:
+    async def _check(self, all_data: bool) -> None:
         """Corrupt data that restic still relies on would be missed by a check of other data."""
         before = self.target.verification
         share = f"{SAMPLE_PERCENT}%" if self.send is not None else f"{before.count % PARTS + 1}/{PARTS}"
         share = "100%" if all_data or before.unrepaired else share
-        await self.hosts.unlock()
+        self.packs = await self.hosts.packs()
         try:
             await self.hosts.check(share)
         except ResticFailure as error:
-            if error.locked:
-                raise
-            await self._repair(snapshots, error)
+            await self._repair(error)
         else:
             await self._tell("repository", f"structure and {share} of the data are intact")
 
-    async def _repair(self, snapshots: Sequence[BackupSnapshot], cause: ResticFailure) -> None:
+    async def _repair(self, cause: ResticFailure) -> None:
         found, name = self.found, self.target.meta.name
-        corrupt = await self.hosts.repair(cause.ids)
-        damaged = await _damaged(self.hosts, snapshots)
+        try:
+            await self.stop_backups()
+            await self.hosts.unlock()
+            corrupt = await self.hosts.repair(cause.ids)
+        except ResticFailure as error:
+            raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
+        self.repaired, self.packs = True, await self.hosts.packs()
+        damaged = await _damaged(self.hosts, await self.hosts.snapshots())
         if not (damaged or corrupt):
             try:
                 await self.hosts.check("100%" if cause.ids else "")

@@ -153,13 +153,18 @@ class Group:
                 unbind(self._draft.edit(each), self._draft.new_id)
 
 
+def spec_for(service: objects.Service, volume: Volume) -> objects.ServiceSpec:
+    """As the tasks that have this volume run it."""
+    slot = volume.meta.name.rpartition(".")[2]
+    return spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
+
+
 def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, list[Volume]]]:
     """The services that name a volume, each with all that its tasks have together with it."""
-    slot = volume.meta.name.rpartition(".")[2]
     table, app = draft.store.table(objects.Service), (volume.meta.tenant, volume.app)
     others = (each for each in table.where(uses_external) if (each.meta.tenant, each.app) != app)
     for service in (*table.by("app", app), *others):
-        spec = spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
+        spec = spec_for(service, volume)
         stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
         together = [draft.get(Volume, each.meta.id) or each for each in stored if each is not None]
         if any(each.meta.id == volume.meta.id for each in together):

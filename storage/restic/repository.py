@@ -234,9 +234,10 @@ class Repository:
         await self._maintain("prune", "--max-repack-size=0")
         await self._maintain("prune")
 
-    async def check(self, share: str = "", locks: bool = True) -> None:
-        """Its structure, and a share of the data: "5%", or "3/100" for the third of a hundred parts."""
-        await self._maintain("check", *[f"--read-data-subset={share}"] * bool(share), *["--no-lock"] * (not locks))
+    async def check(self, share: str = "") -> None:
+        """Its structure, and a share of the data: "5%", or "3/100" for the third of a hundred parts. Backups may
+        run meanwhile; a prune makes it fail."""
+        await self._maintain("check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share))
 
     async def packs(self) -> set[str]:
         """The ids of the files that hold its data."""

@@ -7,8 +7,8 @@ from functools import partial
 from daemon.access.call import Call
 from daemon.api.control.data_backups import commit, reaching
 from daemon.data_backup import drills_plan
-from daemon.data_backup.leading import BackupKeeper
 from daemon.data_backup.runs_plan import why_no_data, with_slots
+from daemon.data_backup.upkeep import TargetUpkeep
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_volume
 from daemon.rpc.service import Send
@@ -24,8 +24,8 @@ from spec.volumes.backups import restore_words
 class ControlBackupChecks:
     """Runs on the leader."""
 
-    def __init__(self, keeper: BackupKeeper) -> None:
-        self._keeper = keeper
+    def __init__(self, upkeep: TargetUpkeep) -> None:
+        self._upkeep = upkeep
 
     async def verify_backups(self, request: VerifyBackupsRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
@@ -34,10 +34,8 @@ class ControlBackupChecks:
                 await send(await _drill(call, volume))
             return
         refuse_in_rehearsal(store, TARGET_WRITES)
-        target = find_target(store, request.target)
         with reaching(request.target):
-            async with self._keeper.alone_at(request.target, only_reads=True):
-                await self._keeper.verify(target, request.all_data, send)
+            await self._upkeep.verify(request.target, request.all_data, send)
 
 
 def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:

@@ -6,15 +6,16 @@ import contextlib
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from typing import TYPE_CHECKING, TypeVar
+from weakref import WeakValueDictionary
 
 import grpc
 import trio
 
 from daemon.access.call import Call
 from daemon.access.writes import check_action
-from daemon.backup.target_access import host_access, own_access
+from daemon.backup.target_access import host_access
 from daemon.data_backup import passwords, runs_plan, targets
-from daemon.data_backup.leading import ALONE_S_MAX, BackupKeeper
+from daemon.data_backup.leading import BackupController
 from daemon.data_backup.retention import chosen_for_removal, mark_damaged
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_volume
@@ -49,7 +50,7 @@ DECISION_S_MAX = 30.0
 CHECK_S_MAX = 60.0
 OLD_KEYS_S_MAX = 300.0
 HOSTS_CHECKED_MAX = 50
-LISTINGS_AT_ONCE_MAX = 4
+LISTINGS_AT_ONCE_MAX = 4  # of one target
 RESTORES_MAX = 200  # that one call begins
 
 
@@ -72,10 +73,10 @@ async def commit(call: Call, plan: Callable[[Draft], R]) -> R:
 class ControlDataBackups:
     """Runs on the leader. Only admins of the cluster say what restic is run with, since it runs as root."""
 
-    def __init__(self, keeper: BackupKeeper, open_repository: targets.Open) -> None:
-        self._keeper = keeper
+    def __init__(self, controller: BackupController, open_repository: targets.Open) -> None:
+        self._controller = controller
         self._open = open_repository
-        self._listings = trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)
+        self._listings = WeakValueDictionary[str, trio.CapacityLimiter]()
 
     async def set_backup_target(
         self, request: messages.SetBackupTargetRequest, call: Call
@@ -86,6 +87,8 @@ class ControlDataBackups:
         with reaching(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access)
         target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts))
+        if initialised:
+            self._controller.upkeep.note_created(request.name)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
 
@@ -93,11 +96,7 @@ class ControlDataBackups:
         require_level(store := await call.current_store(), RECOVERY_LEVEL, "changes of a target's password")
         refuse_in_rehearsal(store, TARGET_WRITES)
         with reaching(find_target(store, name).meta.name):
-            async with self._keeper.alone_at(name, wait_s_max=ALONE_S_MAX):
-                target = find_target(store, name)
-                own, hosts = own_access(call.identity, target), host_access(call.identity, target)
-                keys = await passwords.add_keys(self._open, own, hosts, password)
-                await commit(call, lambda draft: passwords.plan_change(draft, call.identity, name, keys))
+            await self._controller.upkeep.change_password(name, password, lambda plan: commit(call, plan))
         with trio.move_on_after(OLD_KEYS_S_MAX):
             while runs_plan.is_running(target := find_target(store, name)) or passwords.has_old_keys(target):
                 await store.changed(store.revision)
@@ -135,7 +134,7 @@ class ControlDataBackups:
                 if status.run.id != run_id:
                     raise Refused("the cluster no longer knows this backup or restore", Kind.NOT_FOUND)
                 await store.changed(store.revision)
-        return messages.BackupJobState(progress=self._keeper.progress(run_id))
+        return messages.BackupJobState(progress=self._controller.progress(run_id))
 
     async def list_backups(self, request: messages.ListBackupsRequest, call: Call) -> messages.ListBackupsReply:
         await call.current_store()
@@ -175,7 +174,8 @@ class ControlDataBackups:
 
         await call.audit(subject)
         with reaching(target.meta.name):
-            return messages.ListBackupsReply(snapshots=await self._keeper.remove(target, subject.meta.id, choose))
+            removed = await self._controller.upkeep.remove(target, subject.meta.id, choose)
+        return messages.ListBackupsReply(snapshots=removed)
 
     async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
         from daemon.data_backup import restore_plan  # it needs NumPy, which only a leader loads
@@ -184,7 +184,7 @@ class ControlDataBackups:
         if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
-        reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot]]()
+        reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot] | Refused]()
         for volume in volumes:
             try:
                 if len(reply.runs) >= RESTORES_MAX:
@@ -204,22 +204,27 @@ class ControlDataBackups:
         call: Call,
         volume: Volume,
         request: messages.RestoreVolumeRequest,
-        listed: dict[str, list[BackupSnapshot]],
+        listed: dict[str, list[BackupSnapshot] | Refused],
     ) -> Wanted:
-        """`listed`: the snapshots of the targets that were asked already."""
+        """`listed`: the answers of the targets that were asked already, so that a silent one is waited for once."""
         from daemon.data_backup.restore_plan import Wanted, choose
 
         target = _target_of(call, volume, request.target)
         if target.meta.name not in listed:
-            listed[target.meta.name] = await self._snapshots(call, target)
-        found = _of_volume(call, listed[target.meta.name], volume, request.cluster)
+            try:
+                listed[target.meta.name] = await self._snapshots(call, target)
+            except Refused as refused:
+                listed[target.meta.name] = refused
+        if isinstance(answer := listed[target.meta.name], Refused):
+            raise Refused(f"volume {full_name(volume)}: {answer.message}", answer.kind)
+        found = _of_volume(call, answer, volume, request.cluster)
         chosen = choose(found, volume, request)
         newer = (each for each in found if each.unix_ms > chosen.unix_ms and not each.foreign)
         return Wanted(volume, chosen, 0 if request.snapshot else sum(each.damaged for each in newer))
 
     async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
         with reaching(target.meta.name):
-            async with self._listings:
+            async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
                 found = await self._open(host_access(call.identity, target)).snapshots()
         for each in found:
             each.target = target.meta.name

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+import trio
 
 from daemon.data_backup import verification_plan
 from proto.data_backups_pb2 import BackupTarget
@@ -14,6 +15,7 @@ from tests.simulated.backups import PASSWORD, access, add_target
 from tests.simulated.data_backups.app import EACH_MINUTE, database, deployed, read, refused, status, write
 from tests.simulated.volumes import compose, image, stored_volumes
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.restic import FakeRepository
 
 BACK_UP, VERIFY = ("volume", "backup", "db/data"), ("backup", "verify", "--from", "offsite")
 DRILL = ("backup", "verify", "--drill", "--volume", "db/data")
@@ -39,15 +41,51 @@ def test_a_scheduled_verification_finds_damage_and_the_data_are_stored_again(
     one.fairway("volume", "restore", "db/data", "--as", "old")
 
 
-def test_a_backup_that_relies_on_lost_data_is_not_reported_as_good(one: Cluster) -> None:
+@pytest.mark.parametrize("new_leader", [False, True])
+def test_a_backup_that_relies_on_lost_data_is_not_reported_as_good(one: Cluster, new_leader: bool) -> None:
     stored, data = add_target(one), deployed(one)
     write(one, a="precious")
     one.fairway(*BACK_UP)
     stored.lose(b"precious")
+    if new_leader:
+        one.hosts[0].kill_daemon()
+        one.hosts[0].start_daemon()
+        one.wait_steady()
     assert "may have lost data" in refused(one, *BACK_UP)
     one.fairway(*BACK_UP)
     one.fairway("volume", "restore", "db/data", "--as", "old")
     assert "repository: structure" in one.fairway(*VERIFY).stdout and not status(data).failure
+
+
+def test_a_backup_that_does_not_end_holds_up_no_verification(one: Cluster) -> None:
+    stored, data = add_target(one), deployed(one)
+    one.fairway(*BACK_UP)
+    stored.transfer_s = 3000
+    one.fairway(*BACK_UP, "--detach")
+    one.fairway(*VERIFY)
+    assert status(data).HasField("run")
+
+
+def test_a_backup_does_not_wait_for_a_verification(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    add_target(one), deployed(one)
+    one.fairway(*BACK_UP)
+    monkeypatch.setattr(FakeRepository, "check", lambda *_: trio.sleep(30))
+    verification = one.start(*VERIFY)
+    one.sleep(5)
+    one.fairway(*BACK_UP)
+    assert not verification.done
+    one.poll(lambda: verification.done, "the verification ends")
+    assert target(one).verification.unix_ms and not target(one).verification.failures
+
+
+def test_damage_is_reported_although_a_lock_prevents_its_repair(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(verification_plan, "INTERVAL_MS", 60_000)
+    stored, watch, _ = add_target(one), Watch(one), deployed(one)
+    write(one, a="precious")
+    one.fairway(*BACK_UP)
+    stored.lose(b"precious")
+    stored.locked = True
+    assert "cannot be repaired now" in watch.fires("backup-unverified").reason
 
 
 def test_damage_stops_retention_and_a_restore_takes_the_newest_whole_backup(

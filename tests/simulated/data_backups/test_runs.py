@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import trio
 
+from daemon.data_backup import runs_plan
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import PASSWORD, access, add_target
@@ -241,6 +242,17 @@ def test_a_slow_target_holds_up_no_other(one: Cluster) -> None:
         one.fairway("volume", "backup", f"db/{name}", "--detach")
     one.fairway("volume", "backup", "db/most", "--to", "nas")
     assert not slow.made
+
+
+def test_nor_do_its_volumes_take_all_places_of_the_schedules(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs_plan, "RUNS_MAX", 2)
+    monkeypatch.setattr(runs_plan, "RUNS_OF_SHARE_MAX", 1)
+    add_target(one).transfer_s = 3000
+    nas, goals = add_target(one, "nas"), {"data": "offsite", "more": "offsite", "most": "nas"}
+    one.load_image()
+    volumes = {name: {"x-fairway": {"backup": {**EACH_MINUTE, "to": to}}} for name, to in goals.items()}
+    one.deploy(compose("db", volumes), "--settle", "0s")
+    one.poll(lambda: nas.made >= 2, "the other target gets its backups", 150, every_s=1)
 
 
 def test_loading_a_dump_needs_what_exec_needs(one: Cluster) -> None:

@@ -170,8 +170,8 @@ class FakeRepository:
         used = {self._read(each) for _, files in stored.snapshots.values() for each in files.values()}
         stored.indexed, stored.present, stored.prunes = used, {*used}, stored.prunes + 1
 
-    async def check(self, share: str = "", locks: bool = True) -> None:
-        stored = await self._open(locks)
+    async def check(self, share: str = "") -> None:
+        stored = await self._open()
         for content in stored.indexed.union(*(files.values() for _, files in stored.snapshots.values())):
             self._read(content)
 
