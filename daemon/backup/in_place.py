@@ -10,10 +10,9 @@ from typing import BinaryIO
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
 from daemon.ids import new_id
-from daemon.state.leases import leases_held_by
 from proto import control_pb2 as control
 from proto.formats.backup_file import BackupBroken
-from proto.objects_pb2 import Lease, Node, Permission
+from proto.objects_pb2 import Node, Permission
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
 from raft.store import Store
@@ -24,8 +23,6 @@ from raft.transaction import TransactionBuilder
 class Place:
     """What the backup has of this host."""
 
-    node: Node
-    ordinal: Lease
     permissions: list[Permission]
 
 
@@ -48,28 +45,17 @@ def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, clu
         return None
     request.labels.update({**node.meta.labels, **request.labels})
     permissions = [each for each in cluster_of(store).permissions if each.node_id == node.meta.id]
-    return Place(node, _ordinal_of(store, node.meta.id), permissions)
+    return Place(permissions)
 
 
 def return_to(place: Place, store: Store, node_id: str, now_unix_ms: int) -> None:
-    """Changes the restored `store`, which is not on disk yet. The volumes of a global service are named after the
-    ordinal: with another one, its task would start on an empty volume. Raises Refused."""
-    builder, node = TransactionBuilder(), deepcopy(store.table(Node).by_id()[node_id])
-    if node.network.ordinal != place.node.network.ordinal:
-        node.network.ordinal = place.node.network.ordinal
-        lease = deepcopy(place.ordinal)
-        lease.holder_id, lease.meta.version = node_id, 0
-        builder.delete(_ordinal_of(store, node_id)).create(lease).update(node)
+    """Changes the restored `store`, which is not on disk yet. Raises Refused."""
     cluster = deepcopy(cluster_of(store))
     for permission in map(deepcopy, place.permissions):
         permission.node_id = node_id
         if permission not in cluster.permissions:
             cluster.permissions.append(permission)
-    transaction = builder.update(cluster).build(new_id(), "local/restore", now_unix_ms)
+    transaction = TransactionBuilder().update(cluster).build(new_id(), "local/restore", now_unix_ms)
     result, _ = store.apply(transaction, store.revision + 1)
     if result.code != TransactionResult.OK:
         raise Refused(f"cannot restore: {result.message}", Kind.CONFLICT)
-
-
-def _ordinal_of(store: Store, node_id: str) -> Lease:
-    return next(each for each in leases_held_by(store, node_id) if each.kind == Lease.KIND_NODE_ORDINAL)

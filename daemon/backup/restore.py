@@ -166,6 +166,8 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         for other in store.table(objects.Node)
         if other.meta.name == node.meta.name or other in at_address or other.meta.id == node.meta.id
     ]
+    if replaced:  # the volumes of a global service are named after the ordinal
+        node.network.ordinal = min(replaced, key=lambda other: other.meta.name != node.meta.name).network.ordinal
     _remove_nodes(store, replaced, now_unix_ms)
     for other in list(store.table(objects.Node)):  # nobody but this host votes, and nobody has been heard
         changed = deepcopy(other)
@@ -204,7 +206,7 @@ def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
 def _add_node(store: Store, node: objects.Node, tunnel_mac: Callable[[str], str], now_unix_ms: int) -> None:
     leases = LeasePool(store)
     block_lease, block = leases.host_block(node.meta.id)
-    ordinal_lease, ordinal = leases.node_ordinal(node.meta.id)
+    ordinal_lease, ordinal = leases.node_ordinal(node.meta.id, node.network.ordinal)
     node.network.CopyFrom(host_network(block, ordinal, tunnel_mac(node.meta.id)))
     _apply(store, TransactionBuilder().create(node).create(block_lease).create(ordinal_lease), now_unix_ms)
 

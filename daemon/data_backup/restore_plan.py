@@ -156,6 +156,8 @@ def _begin(
     require(draft, volume, Can.FILES, "be restored")
     if is_template(draft, volume):
         raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
+    if not request.node:
+        _check_slot_has_host(draft, volume, nodes)
     if request.path and lacks_data(volume):
         raise Refused(f"volume {name} is missing its data; restore all of it, or the path with --as", Kind.NOT_POSSIBLE)
     if searched := volume.HasField("search"):
@@ -187,6 +189,20 @@ def _begin(
     status.awaited, status.loading = empty and not (loads or run.path), empty and loads
     status.run.CopyFrom(run)
     return run
+
+
+def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
+    """A global service has a volume for each host, and no task would ever mount that of a removed one."""
+    stem, _, slot = (name := full_name(volume)).rpartition(".")
+    users = [service for service, _ in users_of(draft, volume)]
+    hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
+    if users and all(follows_hosts(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
+        others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
+        raise Refused(
+            f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
+            f"host ({others}) with `fairway volume restore {name} --as {stem}.NUMBER --replace`, then remove it",
+            Kind.NOT_POSSIBLE,
+        )
 
 
 def _checked_path(draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest) -> str:

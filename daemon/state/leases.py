@@ -96,8 +96,10 @@ class LeasePool:
             Kind.EXHAUSTED,
         )
 
-    def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]:
-        """A lease and a number from 1 to 65535. Raises Refused (EXHAUSTED)."""
+    def node_ordinal(self, node_id: str, wanted: int = 0) -> tuple[objects.Lease, int]:
+        """A lease and a number from 1 to 65535, which is `wanted` if that is free. Raises Refused (EXHAUSTED)."""
+        if wanted and (lease := self._take(f"ordinal/node/{wanted}", objects.Lease.KIND_NODE_ORDINAL, node_id)):
+            return lease, wanted
         return self._ordinal("node", objects.Lease.KIND_NODE_ORDINAL, node_id)
 
     def network_ordinal(self, network_id: str) -> tuple[objects.Lease, int]:

@@ -46,7 +46,8 @@ def database(cluster: Cluster, backup: Any = None, service: Any = None, volume: 
     volume = {**volume, "x-fairway": {**volume.get("x-fairway", {}), "backup": backup or {"to": "offsite"}}}
     cluster.load_image()
     cluster.deploy(compose("db", {"data": volume}, **keys), "--settle", "0s")
-    return Data(cluster, "db/data.1" if "stateful" in keys["x-fairway"] else "db/data")
+    has_slots = "stateful" in keys["x-fairway"] or keys.get("deploy", {}).get("mode") == "global"
+    return Data(cluster, "db/data.1" if has_slots else "db/data")
 
 
 def write(cluster: Cluster, **files: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
@@ -12,7 +13,7 @@ from daemon.data_backup import runs_plan
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import PASSWORD, access, add_target
-from tests.simulated.data_backups.app import EACH_MINUTE, deployed, refused, status, stop
+from tests.simulated.data_backups.app import EACH_MINUTE, database, deployed, read, refused, status, stop
 from tests.simulated.volumes import Data, compose, image, stored_volumes
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.containerd.images import IMAGE, write_archive
@@ -164,6 +165,29 @@ def test_after_a_disaster_nothing_starts_empty_and_everything_comes_back(cluster
         cluster.fairway("volume", "backup", "db/data.1")
     cluster.sleep(1)
     assert before <= set(stored.snapshots), "the cluster that made them may still exist"
+
+
+def test_the_volumes_of_a_global_service_come_back_on_new_hosts(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=2)
+    add_target(cluster)
+    database(cluster, service={"deploy": {"mode": "global"}})
+    for task in cluster.serving("db/s"):
+        cluster.container(task).write("/data/rows", b"of %d" % task.slot)
+    cluster.fairway("volume", "backup", "db/data")
+    cluster.fairway("backup", "cluster", "--to", "offsite")
+    for host in cluster.hosts:
+        host.cut_power()
+    fresh = cluster.new_host()
+    cluster.sleep(1)
+    cluster.fairway("restore", *access(cluster), "--name", "host-1", "--yes", host=fresh)
+    cluster.hosts[:], fresh.name = [fresh], "host-1"
+    cluster.fairway("node", "rm", "--force", "host-2")
+    said = refused(cluster, "volume", "restore", "--all")
+    assert "(db/data.1 on host-1) with `fairway volume restore db/data.2 --as db/data.NUMBER --replace`" in said
+    assert read(cluster, "rows") == "of 1"
+    cluster.fairway("volume", "restore", "db/data.2", "--as", "db/data.1", "--replace")
+    assert read(cluster, "rows") == "of 2"
+    cluster.fairway("volume", "rm", "db/data.2")
 
 
 @pytest.mark.release
