@@ -10,6 +10,7 @@ from daemon.commands.permissions import with_permissions
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_tenant
 from daemon.pulling.adoption import adopt_images
+from daemon.state.backups import find_target
 from daemon.state.disk_use import check_written_quota
 from daemon.state.domains import check_app_domains
 from daemon.state.leases import leases_held_by
@@ -19,7 +20,7 @@ from daemon.state.usage import Holdings, usage_of
 from daemon.tenancy.adoption import grant_what_is_used, permissions_to_keep
 from daemon.tenancy.conflicts import check_conflicts, hosts_for, warnings_of
 from daemon.tenancy.memory_limit import limit_memory
-from daemon.tenancy.target_grants import named_targets, plan_grants, stopped_backups, usable_targets
+from daemon.tenancy.target_grants import named_targets, plan_grants, sharing_warnings, stopped_backups, usable_targets
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from proto.http_pb2 import Certificate
@@ -165,6 +166,8 @@ def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption
     for target in usable_targets(store, after.meta.name):
         if target not in after.backup_targets:
             warnings.extend(stopped_backups(store, after.meta.name, target))
+    for target in sorted({*after.backup_targets} - {*named_targets(store, after.meta.name)}):
+        warnings.extend(sharing_warnings(find_target(store, target), [after]))
     fields = (each for each in SETTINGS.fields if isinstance(each.kind, Texts) and each.target != "host_constraints")
     if any(set(getattr(before, each.target)) - set(getattr(after, each.target)) for each in fields):
         warnings.append("what is deployed keeps running with what it was granted before")

@@ -68,5 +68,15 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
         yield f"backups and restores of {listed} will fail without the target {target}; {hint}"
 
 
+def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterator[str]:
+    """For tenants that are given the target. restic has neither keys nor quotas for a part of a repository."""
+    users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
+    for name in sorted(each.meta.name for each in tenants if each.isolated and users - {each.meta.name}):
+        yield (
+            f"tenant {name} shares the target {target.meta.name}: it can fill it, and root on its hosts can "
+            f"read or delete others' backups. `fairway backup target create NAME --for-tenant {name}` gives it its own"
+        )
+
+
 def _not_isolated(store: Store) -> set[str]:
     return {DEFAULT_TENANT, *(each.meta.name for each in whole(store).table(Tenant) if not each.isolated)}

@@ -27,9 +27,10 @@ from daemon.state.history import predates_tenant
 from daemon.state.level import require_level
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.tenants import tenant_of
+from daemon.tenancy.target_grants import sharing_warnings
 from proto import data_backups_pb2 as messages
 from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
-from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Volume
+from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
 from raft.features import RECOVERY_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
@@ -90,6 +91,8 @@ class ControlDataBackups:
         if initialised:
             self._controller.upkeep.note_created(request.name)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
+        granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
+        warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
 
     async def _change_password(self, call: Call, name: str, password: str) -> messages.SetBackupTargetReply:

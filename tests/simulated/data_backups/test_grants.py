@@ -13,7 +13,7 @@ from proto.data_backups_pb2 import BackupTarget
 from raft.features import SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel
 from tests.simulated.access.accounts import add_account, add_tenant, grant
-from tests.simulated.backups import add_target
+from tests.simulated.backups import access, add_target
 from tests.simulated.data_backups.app import deployed, refused
 from tests.simulated.volumes import compose
 from tests.simulated.world.cluster import Cluster
@@ -40,6 +40,14 @@ def test_naming_another_tenant_for_a_target_cuts_nobody_off(one: Cluster) -> Non
     add_target(one, "offsite", "--replace")
     assert users(one, "default", "team", "other", "later") == ["default", "team", "other", "later"]
     assert shown(one, "team") == shown(one, "default") == ["offsite"]
+
+
+def test_an_isolated_tenant_that_shares_a_target_gets_a_warning(one: Cluster) -> None:
+    add_target(one), add_tenant(one, "team")
+    create = ("backup", "target", "create", "own", *access(one, "own"), "--for-tenant", "team")
+    assert not one.fairway(*create).stderr
+    assert "shares the target offsite" in one.fairway("tenant", "update", "team", "--backup-target", "offsite").stderr
+    assert "shares the target own" in one.fairway(*create, "--replace", "--for-tenant", "default").stderr
 
 
 def test_a_grant_is_added_and_removed_by_itself(one: Cluster) -> None:
