@@ -691,6 +691,7 @@ class BackupJob(_message.Message):
     REREAD_FIELD_NUMBER: _builtins.int
     READ_BACK_FIELD_NUMBER: _builtins.int
     SUBPATHS_FIELD_NUMBER: _builtins.int
+    ENDED_TASK_ID_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     time_zone: _builtins.str
     refuse_empty: _builtins.bool
@@ -698,6 +699,8 @@ class BackupJob(_message.Message):
     """all files, also unchanged ones"""
     read_back: _builtins.bool
     """the backup counts only if all of it can be read"""
+    ended_task_id: _builtins.str
+    """that has ended on the data of a drill; its log is removed with the drill"""
     @_builtins.property
     def run(self) -> Global___BackupRun: ...
     @_builtins.property
@@ -729,10 +732,11 @@ class BackupJob(_message.Message):
         reread: _builtins.bool = ...,
         read_back: _builtins.bool = ...,
         subpaths: _abc.Iterable[_builtins.str] | None = ...,
+        ended_task_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "labels", b"labels", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -744,6 +748,9 @@ class BackupJobState(_message.Message):
 
     PROGRESS_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
+    LOG_LINE_FIELD_NUMBER: _builtins.int
+    log_line: _builtins.str
+    """the likely cause in the log of `ended_task_id`"""
     @_builtins.property
     def progress(self) -> Global___BackupProgress: ...
     @_builtins.property
@@ -753,10 +760,11 @@ class BackupJobState(_message.Message):
         *,
         progress: Global___BackupProgress | None = ...,
         result: Global___BackupResult | None = ...,
+        log_line: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "result", b"result"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_line", b"log_line", "progress", b"progress", "result", b"result"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

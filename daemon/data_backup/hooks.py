@@ -14,6 +14,7 @@ import trio
 from proto.containers_pb2 import Hook
 from proto.data_backups_pb2 import BackupHooks
 from runtime.errors import RuntimeFailure
+from runtime.logs.choice import LogChoice
 from runtime.runtime import Runtime
 from spec.words import duration_text
 from storage.errors import StorageFailure
@@ -26,6 +27,7 @@ DUMP_SILENCE_S_MAX = 1800.0
 _LONGER = "; `timeout` in x-fairway.backup allows more"
 LOOK_S = 0.25
 OUTPUT_BYTES_MAX, WORDS_CHARACTERS_MAX = 4096, 200
+LOG_LINES_MAX = 20
 _ERROR = re.compile(r"\b(error|fatal)\b", re.IGNORECASE)
 
 Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
@@ -107,6 +109,13 @@ class Hooks:
             await self._within(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
         if drill and hooks.HasField("check"):
             await self._within(hooks.timeout_ms / 1000 or CHECK_S_MAX, "check", task_id, hooks.check, _LONGER)
+
+    async def cause_in_log(self, task_id: str) -> str:
+        """Of a task that has ended; empty where its log cannot be read."""
+        with contextlib.suppress(RuntimeFailure, OSError):
+            log = self._runtime.read_log(task_id, choice=LogChoice(tail_lines=LOG_LINES_MAX))
+            return _cause(b"\n".join([line.text async for line in log]))
+        return ""
 
     async def dump(self, task_id: str, hooks: BackupHooks, write: Write) -> None:
         """The time that `write` takes does not count against the command."""

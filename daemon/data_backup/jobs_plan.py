@@ -5,7 +5,6 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterator
 
-from daemon.errors import Refused
 from daemon.state.backup_histories import history_of, own_cluster
 from daemon.state.backups import Subject, find_target, policy_of, series_of, status_of
 from daemon.state.draft import Draft
@@ -111,12 +110,12 @@ def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, resta
         restart_users(draft, volume, f"volume {volume.meta.name} is restored")
 
 
-def check_staged_tasks(store: Store, volume: Volume) -> None:
-    """Raises Refused where the service has ended by itself on the data of a staged restore."""
+def ended_staged_task(store: Store, volume: Volume) -> Task | None:
+    """One that has ended by itself on the data of a staged restore."""
     run = volume.backup_status.run
     for service, hooks in hooks_of(store, volume) if run.restarts else ():
         for task in store.table(Task).by("service", service.meta.id) if hooks.HasField("load") or not run.load else ():
             by_itself = ended(task) and not task.interrupted
             if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
-                logs = f"; see `fairway logs {service.app}/{service.meta.name}`"
-                raise Refused(f"its service has ended on the restored data: {task.status.message}{logs}")
+                return task
+    return None

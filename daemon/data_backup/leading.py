@@ -16,7 +16,7 @@ from daemon.backup.target_access import host_access, own_access
 from daemon.context import VoterContext
 from daemon.data_backup import drills_plan, runs_plan, verification_plan
 from daemon.data_backup.attempts import CANCELLED, despite_locks, result_of
-from daemon.data_backup.jobs_plan import check_staged_tasks, job_of, labels_of, plan_progress
+from daemon.data_backup.jobs_plan import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.data_backup.runs_plan import find_subject, plan_end, running
 from daemon.data_backup.stored_state import StateWriter
 from daemon.data_backup.target_locks import TargetLocks
@@ -29,7 +29,7 @@ from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
 from daemon.volumes.role import Signal
 from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupTarget
-from proto.objects_pb2 import NODE_STATE_DOWN, Node, Volume
+from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume
 from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
 from raft.cluster_level import level_of
@@ -150,7 +150,9 @@ class BackupController:
                 continue
             if node is None or node.state == NODE_STATE_DOWN:
                 raise Refused(f"its host {node.meta.name} is down" if node else "its host was removed")
-            check_staged_tasks(voter.store, volume)
+            if (task := ended_staged_task(voter.store, volume)) is not None:
+                log = await self._log_words(volume, task)
+                raise Refused(f"its service has ended on the restored data: {task.status.message}{log}")
             job = self._job(volume)
             try:
                 state: BackupJobState = await voter.pass_on(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
@@ -169,6 +171,18 @@ class BackupController:
                 if state.result.error and not state.result.postponed:
                     state.result.error = f"on {node.meta.name}: {state.result.error}"
                 return state.result
+
+    async def _log_words(self, volume: Volume, task: Task) -> str:
+        """A drill's service is removed with its log, so its host is asked for the cause."""
+        if not drills_plan.is_drill(volume):
+            return f"; see `fairway logs {task.app}/{task.service}`"
+        job = self._job(volume)
+        job.ended_task_id = task.meta.id
+        with contextlib.suppress(Refused, grpc.aio.AioRpcError):
+            state: BackupJobState = await self._voter.pass_on(job.run.node_id, "RunBackupJob", job, timeout=CALL_S_MAX)
+            if state.log_line:
+                return f"; its log says: {state.log_line}"
+        return ""
 
     def _job(self, volume: Volume) -> BackupJob:
         store, run = self._voter.store, volume.backup_status.run

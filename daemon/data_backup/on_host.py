@@ -69,6 +69,8 @@ class HostBackups:
         self._backups, self._restores = Turns(), Turns()
 
     async def run_backup_job(self, job: BackupJob, _caller: Caller) -> messages.BackupJobState:
+        if job.ended_task_id:
+            return messages.BackupJobState(log_line=await self.hooks.cause_in_log(job.ended_task_id))
         if (run := self._runs.get(job.run.id)) is None:
             if job.run.node_id:
                 return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))

@@ -184,7 +184,7 @@ def test_a_scheduled_drill_raises_an_alert_until_one_works(one: Cluster) -> None
 def test_a_drill_of_files_starts_the_service_on_them(one: Cluster) -> None:
     add_target(one)
     one.load_image()
-    command = ["sh", "-c", "test ! -e /data/broken && exec sleep infinity"]
+    command = ["sh", "-c", "echo opening the data && test ! -e /data/broken && exec sleep infinity"]
     volumes = {"data": {"x-fairway": {"backup": YEARLY}}, "other": {}}
     one.deploy(compose("db", volumes, entrypoint=command), "--settle", "0s")
     assert "has no backup yet" in one.fairway(*DRILL, ok=False).stdout
@@ -192,7 +192,8 @@ def test_a_drill_of_files_starts_the_service_on_them(one: Cluster) -> None:
     assert one.fairway("backup", "verify", "--drill", "--from", "offsite").stdout.count("ok ") == 1
     write(one, broken="")
     one.fairway(*BACK_UP)
-    assert "its service has ended on the restored data" in one.fairway(*DRILL, ok=False).stdout
+    said = one.fairway(*DRILL, ok=False).stdout
+    assert "its service has ended on the restored data" in said and "its log says: opening the data" in said
 
 
 def test_a_recovery_names_the_state_before_a_damaged_one_and_ends_its_drills(one: Cluster) -> None:
