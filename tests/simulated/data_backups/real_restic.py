@@ -19,6 +19,7 @@ from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
 from storage.errors import StorageFailure
 from storage.restic.process import Feed, ResticFailure, Write
 from storage.restic.repository import Progress, Repository
+from tests.simulated.data_backups.weak_keys import weaken_new_key
 
 
 class Restic:
@@ -63,7 +64,10 @@ def _serve(connection: Connection, folder: Path, programs: Path | None) -> None:
             access.repository = str(folder)
             repository = Repository(access, folder.with_name("restic-work"))
             try:
-                connection.send((None, trio.run(_call, repository, name, arguments, options)))
+                value = trio.run(_call, repository, name, arguments, options)
+                if name in ("initialise", "add_key"):
+                    weaken_new_key(folder, *arguments or [access.password])
+                connection.send((None, value))
             except StorageFailure as error:
                 connection.send(((str(error), getattr(error, "locked", False), getattr(error, "ids", ())), None))
 

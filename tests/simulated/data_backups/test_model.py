@@ -23,7 +23,4 @@ def test_a_recovery_gives_the_newest_good_backup(
 def test_so_it_does_with_the_real_restic(
     restic: Restic, make_world: Callable[..., World], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    history = History(make_world(prod=1), seed, restic, monkeypatch)
-    history.damage_repository()
-    history.change_password()
-    history.play(4)
+    History(make_world(prod=1), seed, restic, monkeypatch).play(sum(STEPS.values()))
