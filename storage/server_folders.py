@@ -18,7 +18,7 @@ from storage.beneath import opened_folder, opened_top
 
 DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # that are searched; the last of one folder
 _POSTGRES = "PG_VERSION"
-_MARKERS = (_POSTGRES, "ibdata1", "WiredTiger")  # the others: MariaDB or MySQL, and MongoDB
+_MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
 _POSTGRES_DATA = ("base", "global", "log", "postmaster.pid", "postmaster.opts", "current_logfiles", "standby.signal")
 
 
@@ -42,10 +42,14 @@ def _server_folders(top: Path) -> Iterator[tuple[PurePosixPath, str]]:
             waiting.extend(folder / name for name in sorted(below))
 
 
-def server_patterns(top: Path) -> list[str]:
-    """Of the files that a dump stands for."""
+def server_patterns(top: Path, recipe: str = "") -> list[str]:
+    """Of the files that a dump stands for. A recipe dumps no other kind of server, and no dump has a PostgreSQL folder
+    without a running server, such as one from before an upgrade."""
     patterns = []
     for folder, marker in _server_folders(top):
+        at_rest = marker == _POSTGRES and not os.path.lexists(top / folder / "postmaster.pid")
+        if at_rest or recipe not in ("", _MARKERS[marker]):
+            continue
         names = ["" if folder.parts else "*"]
         if marker == _POSTGRES:
             entries = (each for each in _entries(top / folder) if not each.is_file(follow_symlinks=False))
@@ -56,7 +60,8 @@ def server_patterns(top: Path) -> list[str]:
 
 def hold_back_settings(top: Path) -> list[PurePosixPath]:
     """Takes PostgreSQL's folders out of restored files, which no task has yet. Returns them for `put_back_settings`."""
-    folders = [folder for folder, marker in _server_folders(top) if marker == _POSTGRES]
+    found = (folder for folder, marker in _server_folders(top) if marker == _POSTGRES)
+    folders = [each for each in found if not os.path.lexists(top / each / "global")]  # the others are whole
     for number, folder in enumerate(folders):
         _held(top, number).mkdir()
         for each in [*(top / folder).iterdir()]:

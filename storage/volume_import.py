@@ -132,7 +132,7 @@ def keep_replaced(path: Path, now_unix_ms: int) -> Path | None:
     remove_expired(path, now_unix_ms)
     old = next((each for name in (_OLD, _ROOT) if (each := _beside(path) / name).is_dir()), None)
     usage = shutil.disk_usage(path)
-    if old is None or is_empty(old) or _replaced(path) or usage.free < REPLACED_FREE_SHARE_MIN * usage.total:
+    if old is None or is_empty(old) or replaced_folders(path) or usage.free < REPLACED_FREE_SHARE_MIN * usage.total:
         return None
     durable.rename(old, kept := path.with_name(f"{_REPLACED}{now_unix_ms}"))
     return kept
@@ -140,12 +140,12 @@ def keep_replaced(path: Path, now_unix_ms: int) -> Path | None:
 
 def remove_expired(path: Path, now_unix_ms: int) -> None:
     """What `keep_replaced` has kept for long enough; blocking."""
-    for each in _replaced(path):
+    for each in replaced_folders(path):
         if int(each.name.removeprefix(_REPLACED)) < now_unix_ms - REPLACED_MS:
             remove_tree(each)
 
 
-def _replaced(path: Path) -> list[Path]:
+def replaced_folders(path: Path) -> list[Path]:
     return [each for each in path.parent.glob(f"{_REPLACED}*") if each.name.removeprefix(_REPLACED).isdecimal()]
 
 

@@ -57,7 +57,8 @@ class BackupMaker:
         """The files come second, so that they include all that the dump refers to."""
         job, hooked = work.job, work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
-            raise StorageFailure("no task runs in which the dump command could")
+            advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
+            raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
 
         async def feed(write: Write) -> None:
             count_bytes = 0
@@ -76,16 +77,16 @@ class BackupMaker:
             tell = enter_phase(work.progress, "dumping")
             result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, tell)
             if job.labels.link:
-                await self._add_files(work, result)
+                await self._add_files(work, result, dumping[1].recipe)
         return result
 
-    async def _add_files(self, work: Work, result: BackupResult) -> None:
+    async def _add_files(self, work: Work, result: BackupResult, recipe: str) -> None:
         labels = deepcopy(work.job.labels)
         labels.kind = FILES
         async with self._files(work.volume) as path, contextlib.AsyncExitStack() as stack:
             if _has_snapshots(work.volume):
                 path = await stack.enter_async_context(self._snapshot(work.volume))
-            files = await _store(work, path, labels, await trio.to_thread.run_sync(server_patterns, path))
+            files = await _store(work, path, labels, await trio.to_thread.run_sync(server_patterns, path, recipe))
         tags.join(result.snapshot, files.snapshot)
         result.error, result.added_bytes = files.error, result.added_bytes + files.added_bytes
         result.files, result.bytes = result.snapshot.files, result.snapshot.bytes

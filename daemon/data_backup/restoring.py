@@ -25,9 +25,10 @@ from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, Volume
 from proto.process import clock, durable
 from proto.volume_data_pb2 import VolumeTarget
+from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.backups import DUMP
 from storage import server_folders, volume_import
-from storage.errors import StorageFailure
+from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import Write
 
@@ -80,8 +81,9 @@ class Restorer:
             stage.folder = path
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
-            # Only a recipe is known to dump all that a volume's database has.
-            keeps = (run.restore.incomplete or not hooks.recipe) and not work.volume.backup_status.loading
+            if run.load and hooks.recipe in RECIPES and (note := RECIPES[hooks.recipe].note):
+                result.warnings.append(note)
+            keeps = not work.volume.backup_status.loading
             if keeps and (kept := await trio.to_thread.run_sync(volume_import.keep_replaced, path, clock.unix_ms())):
                 days = volume_import.REPLACED_MS // 86_400_000
                 result.warnings.append(f"what the dump has replaced stays for {days} days in {kept} on its host")
@@ -184,5 +186,11 @@ async def _one_path(work: Work, path: Path) -> BackupResult:
     run = work.job.run
     fresh = await _unpack(work, path, [], run.path)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
-    await trio.to_thread.run_sync(volume_import.put_path_in_place, path, run.path, run.replace)
+    try:
+        await trio.to_thread.run_sync(volume_import.put_path_in_place, path, run.path, run.replace)
+    except NotFound as error:
+        if run.restore.kind != DUMP:
+            raise
+        advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
+        raise NotFound(f"{error} beside its dump; {advice}") from None
     return BackupResult()

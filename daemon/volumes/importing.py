@@ -23,7 +23,7 @@ from storage.volumes import LocalVolumes
 
 T = TypeVar("T")
 
-IMPORTS_MAX = 4  # at once
+IMPORTS_MAX = 4  # at once; restores take turns of their own
 Receive = Callable[[], Awaitable[bytes | None]]
 
 
@@ -34,6 +34,7 @@ class VolumeImports:
         self._serving = serving
         self._view = view
         self._threads = trio.CapacityLimiter(IMPORTS_MAX)
+        self._imports = trio.CapacityLimiter(IMPORTS_MAX)
         self._under_way: set[str] = set()
         volumes.forget_imports()
 
@@ -45,7 +46,10 @@ class VolumeImports:
             done = await trio.to_thread.run_sync(blocking, limiter=self._threads)
             return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, warnings=done.warnings)
 
-        return await self.fill(target, unpack)
+        if not self._imports.available_tokens:
+            raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
+        async with self._imports:
+            return await self.fill(target, unpack)
 
     async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[T]]) -> T:
         """`unpack` gets the volume's folder, and puts the new data beside it (storage/volume_import.py)."""
@@ -65,12 +69,12 @@ class VolumeImports:
         name = f"volume {target.app}/{target.volume}"
         if target.volume_id in self._under_way:
             raise Refused(f"{name} is already being filled", Kind.NOT_POSSIBLE)
-        if len(self._under_way) >= IMPORTS_MAX:
-            raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
         self._under_way.add(target.volume_id)
+        kept: list[Path] = []
         try:
             async with self._serving.files(target.volume_id) as path:
                 try:
+                    kept = await trio.to_thread.run_sync(volume_import.replaced_folders, path)
                     yield path
                 finally:
                     with trio.CancelScope(shield=True):
@@ -79,7 +83,8 @@ class VolumeImports:
             volume = self._view.volume(target.volume_id)
             full = f"; {what_is_full(volume)}" if volume is not None else ""
             both = ". Its old data stay until the import is complete, so it needs room for both" * target.replace
-            raise Refused(f"{name}: {error}{full}{both}", Kind.EXHAUSTED) from error
+            earlier = f". Deleting {kept[0]}, which an earlier restore has kept, makes room" if kept else ""
+            raise Refused(f"{name}: {error}{full}{both}{earlier}", Kind.EXHAUSTED) from error
         except InvalidMount as error:
             raise Refused(f"{name}: {error}") from error
         except (StorageFailure, OSError) as error:

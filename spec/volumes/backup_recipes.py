@@ -6,8 +6,10 @@ releases. It meets a server that has just initialised an empty volume, and that 
 
 from __future__ import annotations
 
+import glob
 import itertools
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 
 from proto.containers_pb2 import Hook
 from proto.data_backups_pb2 import BackupHooks
@@ -33,13 +35,14 @@ loaded_whole() { [ "$(tail -n 1)" = "end of dump" ] || fail "the dump was not lo
 @dataclass(frozen=True)
 class Recipe:
     """Scripts, each of which follows `setup`. `exclude`: the files that the dump stands for. The folders of database
-    servers are recognised by their content (storage/server_folders.py)."""
+    servers are recognised by their content (storage/server_folders.py). `note`: for the operator, after a restore."""
 
     setup: str
     dump: str
     ready: str
     load: str
     exclude: tuple[str, ...] = ()
+    note: str = ""
 
 
 # While the official images initialise a volume, a temporary server runs that does not listen on TCP.
@@ -66,6 +69,7 @@ END
   cat
 } | sql -d postgres | loaded_whole
 """,
+    note="roles have the passwords that they had at the time of the backup, whatever POSTGRES_PASSWORD is now",
 )
 _MARIADB = Recipe(
     setup=r"""
@@ -76,9 +80,13 @@ sql() { "$client" -uroot -BN --max-allowed-packet=1G "$@"; }
 listens() { answer=$(sql -e 'SELECT @@skip_networking') && [ "$answer" = 0 ]; }
 """,
     # The new volume has its own accounts for root and for the image's health check, with passwords of their own.
+    # --dump-history fails for a table that is versioned by transaction instead of by time.
     dump=r"""
 set -- "$(program mariadb-dump mysqldump)" -uroot --max-allowed-packet=1G
-"$@" --all-databases --ignore-database=mysql --ignore-database=sys --add-drop-database --single-transaction \
+by_time=$(sql -e "SELECT MIN(data_type = 'timestamp') FROM information_schema.columns
+  WHERE generation_expression = 'ROW START'") || exit
+history=$([ "$by_time" != 0 ] && "$1" --help | grep -q -e --dump-history && echo --dump-history)
+"$@" $history --all-databases --ignore-database=mysql --ignore-database=sys --add-drop-database --single-transaction \
   --routines --events --hex-blob || exit
 echo 'USE mysql;'
 set -- "$@" --no-create-info --replace --complete-insert --skip-add-locks --skip-disable-keys --skip-lock-tables mysql
@@ -92,6 +100,7 @@ sql -re "SELECT CONCAT('DROP DATABASE \`', REPLACE(schema_name, '\`', '\`\`'), '
 sql -e "SET GLOBAL max_allowed_packet = 1073741824" || exit
 sql --binary-mode | loaded_whole
 """,
+    note="accounts other than root have the passwords that they had at the time of the backup",
 )
 # The load is a full synchronisation from a second server, which works with and without an append-only file.
 _VALKEY = Recipe(
@@ -126,21 +135,34 @@ until says persistence aof_rewrite_in_progress:0 && says persistence aof_rewrite
   says persistence rdb_bgsave_in_progress:0; do sleep 0.2; done
 order save
 """,
-    exclude=("**/*.rdb", "**/*.aof", "**/appendonlydir"),
+    exclude=("**/dump.rdb", "**/temp-*.rdb", "**/temp-*.aof", "**/appendonly.aof", "**/appendonlydir"),
 )
 _SQLITE_NAMES = ("*.db", "*.sqlite", "*.sqlite3")
-# The dump is a tar archive of consistent copies, and last an empty file that shows it to be whole.
+# The dump is a tar archive of consistent copies, and last an empty file that shows it to be whole. Folders and
+# links with the names of databases are in it too, since `exclude` leaves them out of the volume's other files.
 _SQLITE = Recipe(
     setup=r"""
 command -v sqlite3 >/dev/null || fail "the image has no sqlite3"
 cd "$FAIRWAY_VOLUME" || exit
 is_database() { [ "$(head -c 15 "$1" 2>/dev/null | tr -d '\000')" = "SQLite format 3" ]; }
-databases() { find . -name '.fairway-*' -prune -o -type f \( NAMES \) -print; }
+search() {
+  printf '%s\n' "$FAIRWAY_MOUNTS" | {
+    while IFS= read -r mount; do [ -z "$mount" ] || set -- -path "./$mount" -prune -o "$@"; done
+    find . -name '.fairway-*' -prune -o "$@"
+  }
+}
+databases() { search -type f \( NAMES \) -print; }
+others() { search ! -type f ! -type s \( NAMES \) -print -prune; }
+check_unmounted() { case $FAIRWAY_MOUNTS in *"${1#./}/"*) fail "$1 has the name of a database, and a mount" ;; esac; }
 """.replace("NAMES", " -o ".join(f"-name '{each}'" for each in _SQLITE_NAMES)),
     dump=r"""
 work=$(mktemp -d 2>/dev/null || mktemp -d -p "$PWD" .fairway-XXXXXX) || exit
 trap 'rm -rf "$work"' EXIT
 databases >"$work/list" && [ -s "$work/list" ] || fail "the volume has no file named *.db, *.sqlite or *.sqlite3"
+others | while IFS= read -r file; do
+  check_unmounted "$file"
+  mkdir -p "$work/files/${file%/*}" && cp -a "$file" "$work/files/$file" || fail "$file cannot be copied"
+done || exit
 while IFS= read -r file; do
   if is_database "$file"; then
     sqlite3 -bail "$file" '.timeout 60000' 'BEGIN' 'SELECT count(*) FROM sqlite_master' ".backup $work/copy" >/dev/null
@@ -148,6 +170,7 @@ while IFS= read -r file; do
     cp "$file" "$work/copy"
   fi </dev/null || fail "$file cannot be copied"
   mkdir -p "$work/files/${file%/*}" && mv "$work/copy" "$work/files/$file" || exit
+  rm -f "$work/files/$file-wal" "$work/files/$file-shm" "$work/files/$file-journal"
   chmod "$(stat -c %a "$file")" "$work/files/$file" && chown "$(stat -c %u:%g "$file")" "$work/files/$file" 2>/dev/null
 done <"$work/list"
 : >"$work/end" && tar -C "$work" -cf - files end
@@ -158,6 +181,11 @@ work=$(mktemp -d -p "$PWD" .fairway-XXXXXX) || exit
 trap 'rm -rf "$work"' EXIT
 tar -C "$work" -xpf - && cat >/dev/null || exit
 [ -e "$work/end" ] || fail "the dump was not loaded to its end"
+(cd "$work/files" && others) >"$work/list" || exit
+while IFS= read -r file; do
+  check_unmounted "$file"
+  mkdir -p "${file%/*}" && rm -rf "$file" && mv "$work/files/$file" "$file" || fail "$file cannot be restored"
+done <"$work/list"
 (cd "$work/files" && databases) >"$work/list" || exit
 while IFS= read -r file; do
   if is_database "$file" && is_database "$work/files/$file"; then
@@ -185,7 +213,7 @@ def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str
     filled.CopyFrom(hooks)
     if (recipe := RECIPES.get(hooks.recipe)) is None:
         return filled
-    environment = {"FAIRWAY_VOLUME": volume_path}
+    environment = {"FAIRWAY_VOLUME": volume_path, "FAIRWAY_MOUNTS": "\n".join(_mounts_within(container, volume_path))}
     words = [word for each in container.command.values for word in (each.split() if each.startswith("--") else [each])]
     for option, value in itertools.pairwise(words):
         if option in ("--port", "--requirepass"):
@@ -199,3 +227,9 @@ def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str
     filled.ready.CopyFrom(hook(recipe.ready))
     filled.exclude.extend(recipe.exclude)
     return filled
+
+
+def _mounts_within(container: ContainerSpec, volume_path: str) -> list[str]:
+    """Relative patterns for `find`. What is mounted there is no part of the volume, and a load must not change it."""
+    top, targets = PurePosixPath(volume_path), (PurePosixPath(each.target) for each in container.mounts)
+    return [glob.escape(str(each.relative_to(top))).replace("\\", "\\\\") for each in targets if top in each.parents]

@@ -16,10 +16,15 @@ def make(top: Path, *names: str) -> Path:
 
 def test_only_the_files_of_servers_are_left_out(tmp_path: Path) -> None:
     top = make(tmp_path / "a", "pg/PG_VERSION", "pg/pg_wal/1", "pg/pg_hba.conf", "my[1]/ibdata1", "uploads/base")
-    patterns = server_patterns(top)
+    patterns = server_patterns(make(top, "pg/postmaster.pid"))
     assert {"pg/base", "pg/pg_wal", r"my\[1]"} <= {*patterns}
     assert not [each for each in patterns if "conf" in each or "uploads" in each]
     assert server_patterns(make(tmp_path / "b", "WiredTiger")) == ["*"]
+
+
+def test_folders_that_the_dump_does_not_have_are_ordinary_files(tmp_path: Path) -> None:
+    top = make(tmp_path / "data", "15/PG_VERSION", "15/global/pg_control", "mysql/ibdata1")
+    assert server_patterns(top, "postgres") == server_patterns(top, "sqlite") == hold_back_settings(top) == []
 
 
 def test_settings_come_back_once_the_server_has_made_its_folder(tmp_path: Path) -> None:

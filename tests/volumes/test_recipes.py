@@ -72,11 +72,12 @@ DATABASES = {
         fill=f"""{MARIADB} -e "create database second; create user app identified by 'x'; grant all on second.* to app;
             create table second.users (id int primary key, data blob); insert into second.users values (1, x'00ff0a');
             create view second.names as select id from second.users; create procedure second.p() select 1;
+            create table second.h (n int) with system versioning; insert into second.h values (1); delete from second.h;
             create table shop.a select 0 as n; create table shop.b select 0 as n" """,
         write=f"{MARIADB} shop -e 'begin; update a set n = n + 1; update b set n = n + 1; commit'",
         counters=f"{MARIADB} shop -e 'select n from a; select n from b'",
         describe=f"""{MARIADB} second -e 'show databases; show tables; select hex(data) from users; call p();
-            show grants for app; select user from mysql.user order by 1'""",
+            select n from h for system_time all; show grants for app; select user from mysql.user order by 1'""",
         migrate=f"""{MARIADB} second -e 'create table orders (id int, foreign key (id) references users (id));
             create database third; create user later'""",
         destroy="cd /data/mysql; rm -r mysql/* shop ib_logfile0; echo broken >ibdata1",
@@ -84,10 +85,10 @@ DATABASES = {
     "valkey": Database(
         recipe_images.valkey,
         {"command": ["valkey-server", "--dir", "/data", "--appendonly", "yes", "--requirepass", "secret"]},
-        fill=f"{VALKEY} -n 3 hset user name anna",
+        fill=f"{VALKEY} -n 3 hset user name anna; echo saved >/data/before.rdb",
         write=f"printf 'multi\\nincr a\\nincr b\\nexec\\n' | {VALKEY}",
         counters=f"{VALKEY} mget a b",
-        describe=f"{VALKEY} -n 3 keys '*'; {VALKEY} -n 3 hgetall user; {VALKEY} role | head -n 1",
+        describe=f"{VALKEY} -n 3 keys '*'; {VALKEY} -n 3 hgetall user; {VALKEY} role | head -n 1; cat /data/before.rdb",
         migrate=f"{VALKEY} -n 3 rename user account",
         destroy="for file in /data/appendonlydir/*; do echo broken >$file; done",
     ),
@@ -97,11 +98,12 @@ DATABASES = {
         fill=f"""{SQLITE} /data/app.db 'create table a as select 0 as n; create table b as select 0 as n;
                 create table filler as select randomblob(20000000)'
             mkdir "/data/it's"; {SQLITE} "/data/it's/second.sqlite3" 'create table users as select 1 as id'
-            echo other >/data/bolt.db; chmod 600 /data/bolt.db""",
+            echo other >/data/bolt.db; chmod 600 /data/bolt.db
+            mkdir /data/index.db; echo segment >/data/index.db/1; ln -s app.db /data/current.db""",
         write=f"{SQLITE} /data/app.db 'begin immediate; update a set n = n + 1; update b set n = n + 1; commit'",
         counters=f"{SQLITE} /data/app.db 'select n from a; select n from b'",
         describe=f"""{SQLITE} /data/app.db .tables 'pragma integrity_check'; {SQLITE} "/data/it's/second.sqlite3" .dump
-            cat /data/bolt.db; stat -c %a /data/bolt.db""",
+            cat /data/bolt.db; stat -c %a /data/bolt.db; cat /data/index.db/1; readlink /data/current.db""",
         migrate=f"{SQLITE} /data/app.db 'create table orders (id)'",
         destroy="rm -f /data/app.db-*; echo this is no longer a database >/data/app.db",
     ),

@@ -279,6 +279,15 @@ def test_nor_do_its_volumes_take_all_places_of_the_schedules(one: Cluster, monke
     one.poll(lambda: nas.made >= 2, "the other target gets its backups", 150, every_s=1)
 
 
+def test_restores_do_not_count_against_the_limit_of_imports(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    stored, _ = add_target(one), deployed(one)
+    one.fairway("volume", "backup", "db/data")
+    monkeypatch.setattr("daemon.volumes.importing.IMPORTS_MAX", 1)
+    stored.transfer_s = 20
+    one.fairway("volume", "restore", "db/data", "--as", "first", "--detach")
+    one.fairway("volume", "restore", "db/data", "--as", "second")
+
+
 def test_loading_a_dump_needs_what_exec_needs(one: Cluster) -> None:
     add_target(one)
     one.load_image()

@@ -1,0 +1,45 @@
+"""The scripts of the SQLite recipe, run on a folder. tests/volumes/test_recipes.py runs them in a task."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from proto.containers_pb2 import Hook
+from proto.data_backups_pb2 import BackupHooks
+from proto.objects_pb2 import ContainerSpec, Mount
+from spec.volumes.backup_recipes import with_commands
+
+pytestmark = pytest.mark.root
+
+
+def run(shell: list[str], hook: Hook, given: bytes = b"") -> bytes:
+    variables = {**os.environ, **hook.environment}
+    return subprocess.check_output([*shell, *hook.command], input=given, env=variables)
+
+
+def sql(path: Path, statement: str) -> str:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return subprocess.check_output(["sqlite3", path, statement], text=True).strip()
+
+
+@pytest.mark.parametrize("shell", [[], ["busybox"]], ids=["debian", "busybox"])
+def test_it_brings_back_all_that_it_excludes_and_leaves_other_mounts_alone(tmp_path: Path, shell: list[str]) -> None:
+    def hooks(top: Path, *mounts: str) -> BackupHooks:
+        container = ContainerSpec(mounts=[Mount(target=f"{top}/{each}") for each in ("", *mounts)])
+        return with_commands(BackupHooks(recipe="sqlite"), container, str(top))
+
+    old, new, names = tmp_path / "old", tmp_path / "new", ("app.db", "index.db/part.db", "my [books]/a.db", "b/a.db")
+    for name in names:
+        sql(old / name, "create table t as select 'old'")
+    (old / "index.db/segment").write_text("kept")
+    (old / "current.db").symlink_to("app.db")
+    for name in names[2:]:
+        sql(new / name, "create table t as select 'new'")
+    dump = run(shell, hooks(old, "my [books]").dump)
+    run(shell, hooks(new, "b").load, dump)
+    assert [sql(new / name, "select * from t") for name in names] == ["old", "old", "new", "new"]
+    assert (new / "index.db/segment").read_text() == "kept" and (new / "current.db").readlink() == Path("app.db")
