@@ -317,6 +317,7 @@ class BackupSnapshot(_message.Message):
     FILES_ID_FIELD_NUMBER: _builtins.int
     DUMP_BYTES_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
+    EARLIER_VOLUME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     unix_ms: _builtins.int
     kind: _builtins.str
@@ -350,6 +351,8 @@ class BackupSnapshot(_message.Message):
     """of `bytes`, where there is a link"""
     damaged: _builtins.bool
     """the repository has lost some of its data"""
+    earlier_volume: _builtins.bool
+    """in lists: made before the volume was created anew or reset"""
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """manifest digests: of an image, its own; of the state, those that belong to it"""
@@ -378,10 +381,11 @@ class BackupSnapshot(_message.Message):
         files_id: _builtins.str = ...,
         dump_bytes: _builtins.int = ...,
         damaged: _builtins.bool = ...,
+        earlier_volume: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "dump_bytes", b"dump_bytes", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

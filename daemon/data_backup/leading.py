@@ -16,7 +16,7 @@ from daemon.backup.target_access import host_access, own_access
 from daemon.context import VoterContext
 from daemon.data_backup import drills_plan, runs_plan, verification_plan
 from daemon.data_backup.attempts import CANCELLED, despite_locks, result_of
-from daemon.data_backup.jobs_plan import ended_staged_task, job_of, labels_of, plan_progress
+from daemon.data_backup.jobs_plan import ended_staged_task, is_being_released, job_of, labels_of, plan_progress
 from daemon.data_backup.runs_plan import find_subject, plan_end, running
 from daemon.data_backup.stored_state import StateWriter
 from daemon.data_backup.target_locks import TargetLocks
@@ -41,6 +41,7 @@ POLL_S = 30.0
 CALL_S_MAX = 10.0
 RETRY_S = 1.0
 PLACEMENT_S_MAX = 600.0  # until a task that loads a dump has a host
+RELEASE_S_MAX = 60.0  # until the tasks of a service that was scaled down have stopped
 SILENCE_S_MAX = 300.0  # of a host that is not known to be down
 
 
@@ -150,6 +151,14 @@ class BackupController:
                 continue
             if node is None or node.state == NODE_STATE_DOWN:
                 raise Refused(f"its host {node.meta.name} is down" if node else "its host was removed")
+            if (
+                not run.node_id
+                and trio.current_time() < heard_s + RELEASE_S_MAX
+                and is_being_released(voter.store, volume)
+            ):
+                progress.phase = "waits until its tasks have stopped"
+                await trio.sleep(RETRY_S / 4)
+                continue
             if (task := ended_staged_task(voter.store, volume)) is not None:
                 log = await self._log_words(volume, task)
                 raise Refused(f"its service has ended on the restored data: {task.status.message}{log}")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from daemon.commands.standalone import new_volume
 from daemon.commands.volume_import import volume_to_fill
 from daemon.commands.volumes import give_up_data, is_template
-from daemon.data_backup.jobs_plan import hooks_of
+from daemon.data_backup.jobs_plan import hooks_of, is_scaled_away
 from daemon.data_backup.runs_plan import CHANGING, is_changing, is_running
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
@@ -21,19 +21,19 @@ from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
-from daemon.state.services import follows_hosts
+from daemon.state.services import follows_hosts, has_own_volumes
 from daemon.state.storage_changes import require
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import users_of
 from daemon.state.volumes import bind, check_unused
 from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
-from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Task, Volume
+from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
 from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, full_name
-from spec.words import names_text
+from spec.words import names_text, utc_text
 
 PATH_BYTES_MAX = 4096
 
@@ -45,9 +45,12 @@ class Wanted:
     volume: Volume
     snapshot: BackupSnapshot
     passed_over: int = 0  # newer backups that are damaged
+    earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
 
 
-def choose(snapshots: Sequence[BackupSnapshot], volume: Volume, request: RestoreVolumeRequest) -> BackupSnapshot:
+def choose(
+    snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
+) -> BackupSnapshot:
     """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made and that
     is not known to be damaged."""
     name = full_name(volume)
@@ -71,10 +74,22 @@ def choose(snapshots: Sequence[BackupSnapshot], volume: Volume, request: Restore
     if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not whole:
-        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''}"
+        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
         reset = f"; to start empty: `fairway volume reset {name}`" * (not snapshots and lacks_data(volume))
-        raise Refused(words + reset, Kind.NOT_FOUND)
+        raise Refused(f"{words}; --from names another target{reset}", Kind.NOT_FOUND)
     return whole[-1]
+
+
+def wanted_of(
+    snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
+) -> Wanted:
+    """As `choose`, with what the operator must know of the backups that it passes over."""
+    chosen = choose(snapshots, volume, target, request)
+    if request.snapshot:
+        return Wanted(volume, chosen)
+    damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
+    earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
+    return Wanted(volume, chosen, damaged, earlier[-1] if earlier and not chosen.earlier_volume else None)
 
 
 def lacks_data(volume: Volume) -> bool:
@@ -106,12 +121,31 @@ def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolu
     run = volume.backup_status.run
     if wanted.passed_over:
         yield f"this is the newest backup that is whole; {wanted.passed_over} newer ones are damaged"
+    if (earlier := wanted.earlier) is not None:
+        yield (
+            f"this backup was made after volume {full_name(wanted.volume)} was created anew or reset. For the data "
+            f"from before that, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
+        )
     if run.load and not run.staged and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
     for service, hooks in hooks_of(draft.store, volume) if run.load else ():
         if hooks.HasField("load") and not service.spec.replicas and not follows_hosts(service.spec):
-            scale = f"`fairway scale {service.app}/{service.meta.name}=1`"
-            yield f"the service loads the dump, so the restore waits for {scale}"
+            yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
+
+
+def _scale_advice(service: Service, volume: Volume) -> str:
+    slot = volume.meta.name.rpartition(".")[2]
+    count = slot if slot.isdecimal() and has_own_volumes(service.spec) else "1"
+    return f"`fairway scale {service.app}/{service.meta.name}={count}`"
+
+
+def _check_loader(draft: Draft, volume: Volume) -> None:
+    """A service that is scaled to 0 may be about to start. One that runs with fewer tasks is not waited for."""
+    for service, hooks in hooks_of(draft.store, volume):
+        runs = service.spec.replicas and not follows_hosts(service.spec)
+        if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
+            words = f"volume {full_name(volume)} has no task that could load its dump"
+            raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
 
 
 def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
@@ -169,6 +203,8 @@ def _begin(
     loading = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
     loads = run.load = snapshot.kind == DUMP and bool(loading) and not run.path
     run.staged = loads and _is_staged(draft, snapshot, request, empty, any(each.recipe for each in loading))
+    if loads:
+        _check_loader(draft, volume)
     if request.in_place and not loads:
         raise Refused("--in-place is for a dump that a service loads")
     if not run.path and snapshot.kind == DUMP and not loads and not (request.name and not users):

@@ -10,6 +10,7 @@ from copy import deepcopy
 import trio
 
 from daemon.backup.target_access import set_access
+from daemon.data_backup.verification_plan import SOON_MS, plan_due, plan_recheck
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
 from daemon.state.backups import find_target, may_use, status_of
@@ -96,8 +97,11 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
     return before
 
 
-def plan_set(draft: Draft, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess) -> BackupTarget:
-    """The state is backed up at once, or a recovery would bring back the old settings. Raises Refused."""
+def plan_set(
+    draft: Draft, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess, is_empty: bool
+) -> BackupTarget:
+    """The state is backed up at once, or a recovery would bring back the old settings. So are the volumes if the
+    repository is another one, and a verification then reports those that still lack a backup. Raises Refused."""
     if (before := check_request(draft.store, request)) is None:
         target = draft.create(BackupTarget(meta=Meta(id=draft.new_id(), name=request.name, format=1)))
     else:
@@ -107,10 +111,32 @@ def plan_set(draft: Draft, identity: Identity, request: SetBackupTargetRequest, 
     elif request.tenants:
         grant_target(draft.store, target, request.tenants)
     set_access(identity, target, request.access, hosts)
+    target.retention_problem, target.retention_failing_since_unix_ms = "", 0
+    if before is not None and (is_empty or before.location != target.location):
+        plan_due(draft, target.meta.id, SOON_MS)
+        for volume in _backed_up_to(draft.store, target):
+            if volume.backup.cron and volume.backup.target == target.meta.name:
+                draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
+    elif before is not None:
+        plan_recheck(draft, before)
     for each in draft.store.table(BackupTarget):
         if each.policy.cron:
             draft.edit(each).status.due_unix_ms = draft.now_unix_ms
     return target
+
+
+def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
+    return [each for each in store.table(Volume) if each.backup_status.good.snapshot.target == target.meta.name]
+
+
+def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
+    """Of a target whose repository has just been created."""
+    if not (names := sorted(map(name_in_cluster, _backed_up_to(store, target)))):
+        return []
+    return [
+        f"the new repository has none of the earlier backups of {names_text(names, 'volumes')}. Those with a schedule "
+        "are backed up now; run `fairway volume backup` for the others"
+    ]
 
 
 def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:

@@ -57,9 +57,11 @@ class TargetUpkeep:
         targets = self._voter.store.table(BackupTarget)
         self._locks.suspected = {each.meta.name for each in targets if each.verification.damaged}
 
-    def note_created(self, name: str) -> None:
-        """A repository that has just been created needs no check after its first backup."""
-        self._packs[name] = set()
+    def note_changed(self, name: str, is_empty: bool) -> None:
+        """Of a target that was created or replaced. An empty repository needs no check after its first backup."""
+        self._paused_until_s.pop(name, None)
+        if is_empty:
+            self._packs[name] = set()
 
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon.errors import Refused
+from daemon.state.backups import series_of
 from proto.data_backups_pb2 import BackupSnapshot
-from proto.objects_pb2 import Cluster
+from proto.objects_pb2 import Cluster, Volume
 from raft.store import Store
 from raft.view import whole
 from spec.volumes.backups import ORIGINAL
+from spec.volumes.storage import full_name
 from spec.words import utc_text
 
 SHOWN_MAX = 10
@@ -33,6 +35,14 @@ def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
         until_unix_ms = min((each.unix_ms for each in counted), default=until_unix_ms)
     for each in snapshots:
         each.foreign = each.id not in own
+
+
+def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: Cluster) -> None:
+    """Changes them in place. A volume that was restored from an earlier one continues it."""
+    own = (series_of(volume), volume.backup_status.restored.restore.series)
+    for each in snapshots:
+        if volume.meta.id and each.volume == full_name(volume) and not (each.foreign or each.incomplete):
+            each.earlier_volume = each.history == history_of(cluster) and each.series not in own
 
 
 def of_cluster(snapshots: Sequence[BackupSnapshot], named: str) -> list[BackupSnapshot]:

@@ -8,7 +8,7 @@ from datetime import datetime
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus
 from proto.rules.cron import parse, parse_zone
-from spec.volumes.backups import DUMP, ID_CHARACTERS
+from spec.volumes.backups import DUMP, ID_CHARACTERS, STOPPED
 from spec.words import bytes_text, plural, utc_text
 
 RECENT_MS = 48 * 3_600_000
@@ -44,11 +44,14 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
 
 
 def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int) -> list[BackupSnapshot]:
-    """Those to remove from one series, oldest first. One that was made by hand or has shrunk displaces no other."""
+    """Those to remove from one series, oldest first. One that was made by hand or has shrunk displaces no other, and
+    the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
     scheduled = [each for each in snapshots if not (each.manual or each.incomplete)]
     kept = covered(scheduled, policy) | covered([each for each in scheduled if not each.shrunk], policy)
+    if scheduled and scheduled[-1].kind == STOPPED:
+        kept |= covered([each for each in scheduled if each.kind == DUMP and not each.shrunk], policy)
     return [each for each in scheduled if each.id not in kept and each.unix_ms < now_unix_ms - RECENT_MS]
 
 

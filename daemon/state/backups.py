@@ -172,4 +172,4 @@ def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
         age = duration_text(max(now_unix_ms - made.unix_ms, 1000) // 1000 * 1000)
         yield f"Last backup: {age} ago to {made.target} ({KIND_WORDS.get(made.kind, made.kind)})."
     elif volume.HasField("backup") and volume.node_id:
-        yield f"It has no backup at {volume.backup.target} yet."
+        yield f"It has not been backed up to {volume.backup.target} since it was created."

@@ -58,7 +58,10 @@ class Repository:
         with trio.move_on_after(FOLDER_S_MAX):
             if await trio.to_thread.run_sync(look, abandon_on_cancel=True):
                 return
-            raise ResticFailure(f"there is no {'repository in' if initialised else 'folder'} {path}; is it mounted?")
+            if not initialised:
+                raise ResticFailure(f"there is no folder {path}; is it mounted?")
+            advice = "If it is lost, `fairway backup target create --replace` begins a new one"
+            raise ResticFailure(f"there is no repository in {path}; is it mounted? {advice}")
         raise ResticFailure(f"{path} does not answer")
 
     async def identify(self) -> str:

@@ -104,6 +104,7 @@ def _list(options: argparse.Namespace, volume: str, asked: str) -> int:
 
     def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
         marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
+        marks["of an earlier volume"] = each.earlier_volume
         kind = ", ".join([KIND_WORDS.get(each.kind, each.kind), *filter(marks.get, marks)])
         subject, size = each.volume or each.cluster_name, words.size(each.bytes) if each.files else "-"
         maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"

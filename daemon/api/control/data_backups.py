@@ -15,11 +15,12 @@ from daemon.access.call import Call
 from daemon.access.writes import check_action
 from daemon.backup.target_access import host_access
 from daemon.data_backup import passwords, runs_plan, targets
+from daemon.data_backup.jobs_plan import is_being_released
 from daemon.data_backup.leading import BackupController
 from daemon.data_backup.retention import chosen_for_removal, mark_damaged
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_volume
-from daemon.state.backup_histories import mark_foreign, of_cluster, own_cluster
+from daemon.state.backup_histories import mark_earlier, mark_foreign, of_cluster, own_cluster
 from daemon.state.backup_retention import annotate
 from daemon.state.backups import Subject, find_target, status_of
 from daemon.state.draft import Draft
@@ -87,10 +88,11 @@ class ControlDataBackups:
         targets.check_request(await call.current_store(), request)
         with reaching(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access)
-        target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts))
-        if initialised:
-            self._controller.upkeep.note_created(request.name)
+        target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
+        self._controller.upkeep.note_changed(request.name, initialised)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
+        if initialised:
+            warnings.extend(targets.empty_warnings(whole(call.store), target))
         granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
         warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
@@ -210,7 +212,7 @@ class ControlDataBackups:
         listed: dict[str, list[BackupSnapshot] | Refused],
     ) -> Wanted:
         """`listed`: the answers of the targets that were asked already, so that a silent one is waited for once."""
-        from daemon.data_backup.restore_plan import Wanted, choose
+        from daemon.data_backup.restore_plan import wanted_of
 
         target = _target_of(call, volume, request.target)
         if target.meta.name not in listed:
@@ -220,10 +222,7 @@ class ControlDataBackups:
                 listed[target.meta.name] = refused
         if isinstance(answer := listed[target.meta.name], Refused):
             raise Refused(f"volume {full_name(volume)}: {answer.message}", answer.kind)
-        found = _of_volume(call, answer, volume, request.cluster)
-        chosen = choose(found, volume, request)
-        newer = (each for each in found if each.unix_ms > chosen.unix_ms and not each.foreign)
-        return Wanted(volume, chosen, 0 if request.snapshot else sum(each.damaged for each in newer))
+        return wanted_of(_of_volume(call, answer, volume, request.cluster), volume, target.meta.name, request)
 
     async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
         with reaching(target.meta.name):
@@ -236,7 +235,8 @@ class ControlDataBackups:
 
 
 async def _to_restore(call: Call, named: str) -> list[Volume]:
-    """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost."""
+    """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost. So
+    it does after a service was scaled down, until its tasks have stopped."""
     from daemon.data_backup.restore_plan import is_orphaned, is_undecided, lacks_data
 
     store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
@@ -247,7 +247,8 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
         else:
             lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
             volumes = sorted((each for each in lacking if not runs_plan.is_running(each)), key=full_name)
-        if trio.current_time() > until_s or not any(is_undecided(each, nodes) for each in volumes):
+        changing = any(is_undecided(each, nodes) or is_being_released(store, each) for each in volumes)
+        if trio.current_time() > until_s or not changing:
             return volumes
         await trio.sleep(WAIT_S)
 
@@ -266,7 +267,10 @@ def _named(call: Call, text: str) -> Volume:
 
 
 def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
-    """By default where its backups go, or the only one there is."""
+    """By default where its last backup went, where its next ones go, or the only one there is."""
+    if not named and (last := volume.backup_status.good.snapshot.target):
+        with contextlib.suppress(Refused):
+            return find_target(call.store, last, tenant_of(volume))
     name = named or volume.backup.target or volume.backup_status.good.snapshot.target
     if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
         with contextlib.suppress(Refused):
@@ -288,9 +292,10 @@ def _of_volume(
         return each.tenant == tenant and (each.volume == name or (slots and stem == name and slot.isdecimal()))
 
     found = [deepcopy(each) for each in snapshots if is_its(each)]
+    mark_foreign(found, own_cluster(call.store))
     for each in runs_plan.with_slots(call.store, volume):
         annotate(found, each.backup_status)
-    mark_foreign(found, own_cluster(call.store))
+        mark_earlier(found, each, own_cluster(call.store))
     own = [each for each in found if each.cluster_id == own_id]
     if not call.access.rights.is_admin:
         if cluster:
