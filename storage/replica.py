@@ -30,6 +30,7 @@ log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
 STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
+ASIDE_PREFIX = ".aside-"
 COPY_PREFIX = "copy-"  # of points that are no snapshots
 FULL_BYTES = 4 << 20  # left in a file system that counts as full
 _COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
@@ -137,13 +138,16 @@ class Replica:
         await self.driver.unmount()
         await self._write(replace(await self.record(), released=True, point=point))
 
-    async def become_copy(self) -> None:
+    async def become_copy(self) -> bool:
+        """Returns whether data had to be set aside."""
         record, folder = await self.record(), self.driver.folder
         if record.primary and not record.released:
             await self.driver.unmount()
-            aside = folder.with_name(f".aside-{folder.name}-{time.time_ns()}")
+            aside = folder.with_name(f"{ASIDE_PREFIX}{folder.name}-{time.time_ns()}")
             log.warning("%s has data that the cluster does not know of; they are kept in %s", folder, aside)
             await trio.to_thread.run_sync(durable.rename, folder, aside)
+            return True
+        return False
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
         """`stream` raises where it breaks off. Until its end, the point before stays the copy's content."""

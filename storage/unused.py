@@ -8,7 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from proto.storage_pb2 import UnusedData, VolumeFind
-from storage.replica import find_in
+from storage.replica import ASIDE_PREFIX, find_in
 from storage.trees import is_empty
 from storage.volumes import DESCRIPTION
 
@@ -30,4 +30,7 @@ def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
         with contextlib.suppress(OSError, ValueError, TypeError, KeyError):  # its id may still tell whose it is
             described = json.loads((folder / DESCRIPTION).read_text())
             data.app, data.name = described["app"][:NAME_CHARACTERS_MAX], described["name"][:NAME_CHARACTERS_MAX]
+    for folder in sorted(pool.glob(f"{ASIDE_PREFIX}*-*")):
+        volume_id = folder.name.removeprefix(ASIDE_PREFIX).partition("-")[0]
+        found.append(UnusedData(path=str(folder), set_aside_of=volume_id))
     return found

@@ -280,6 +280,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     if found := unused_data.by_volume(store).get(volume.meta.id):
         advice = unused_data.adoption_advice(full_name(volume), found)
         yield f"Other data of it lie unused in {unused_data.places_text(found)}; {advice}."
+    if found := unused_data.set_aside(store).get(volume.meta.id):
+        yield f"Some {'; '.join(unused_data.set_aside_words(full_name(volume), found))}."
     if not volume.node_id:
         for node in sorted(nodes.values(), key=lambda node: node.meta.name):
             refusal = draft.pools.refusal(node, [volume])

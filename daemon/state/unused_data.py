@@ -26,10 +26,28 @@ def all_unused(store: Store) -> Iterator[Found]:
     """Without those that the cluster has put to use since their host reported them."""
     store = whole(store)
     for node in sorted(store.table(Node).where(_has_unused), key=lambda each: each.meta.name):
-        for data in node.description.storage.unused:
+        for data in (each for each in node.description.storage.unused if not each.set_aside_of):
             volume = store.get(Volume, data.find.volume_id)
             if volume is None or not (volume.node_id == node.meta.id or copy_on(volume, node.meta.id)):
                 yield node, data
+
+
+def set_aside(store: Store) -> dict[str, list[Found]]:
+    """The folders that made way for a copy or a move of their volume, by its id."""
+    found: dict[str, list[Found]] = {}
+    for node in sorted(whole(store).table(Node).where(_has_unused), key=lambda each: each.meta.name):
+        for data in (each for each in node.description.storage.unused if each.set_aside_of):
+            found.setdefault(data.set_aside_of, []).append((node, data))
+    return found
+
+
+def set_aside_words(name: str, found: list[Found]) -> tuple[str, str]:
+    """What lies where, and what to do."""
+    return (
+        f"other data of volume {name} were set aside in {places_text(found)}",
+        f"to use them, pass a tar archive of its folder `data`, or of that in its mounted `image`, to `fairway volume "
+        f"import {name} --replace`. If they are no longer needed, delete the folder",
+    )
 
 
 def meant_for(store: Store, data: UnusedData) -> Volume | None:

@@ -72,6 +72,7 @@ class Disks:
         self._reports = reports
         self._pools: dict[str, Pool] = {}
         self._described: HostStorage | None = None
+        self.set_aside_count = 0  # of folders, since the start
         self._unused: Sequence[UnusedData] = ()
         self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a disk that hangs keeps its one
 

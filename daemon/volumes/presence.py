@@ -49,7 +49,7 @@ class Presence:
         self._versions: tuple[int, ...] = ()
         self._seen: set[str] = set()  # ids of plain folders that were there
         self._told: set[str] = set()  # and of those with a report
-        self._all_used_by: set[str] | None = None  # ids of the volumes with which no folder was left over
+        self._all_used_at: tuple[set[str], int] | None = None  # what was known when no folder was left over
 
     def changed(self) -> None:
         """The view has."""
@@ -156,11 +156,12 @@ class Presence:
 
     async def _report_unused(self) -> None:
         known = self._host.view.used_volume_ids
-        if known == self._all_used_by:
+        if (state := (known, self._host.disks.set_aside_count)) == self._all_used_at:
             return
         found = await self._host.disks.find_unused(known)
-        unchanged = await self._plain.unchanged(each.find.volume_id for each in found) if found else ()
-        self._all_used_by = None if found else known
+        ids = [each.find.volume_id for each in found if not each.set_aside_of]
+        unchanged = await self._plain.unchanged(ids) if ids else ()
+        self._all_used_at = None if found else state
         self._host.disks.report_unused([each for each in found if each.find.volume_id not in unchanged])
 
 

@@ -188,11 +188,15 @@ class Copy(Role):
     def pool(self) -> str:
         return self._entry.pool
 
+    async def _become_copy(self) -> None:
+        if await self.replica.become_copy():
+            self.host.disks.set_aside_count += 1
+
     async def step(self) -> float:
         if self._entry.discard and not self.report.discarded:
             self.host.disks.check(self.pool)
             if driver_of(self.volume.storage) in (LOCAL, IMAGE):  # a restored backup may take the primary for a copy
-                await self.replica.become_copy()
+                await self._become_copy()
             await self.replica.delete()
             self.report.discarded = self._entry.id
         elif self.volume.storage.copies and not self._entry.discard:
@@ -227,5 +231,5 @@ class Copy(Role):
         if self._entry.discard:
             raise StorageFailure("its copy there is being removed")
         self.host.disks.check(self.pool)
-        await self.replica.become_copy()
+        await self._become_copy()
         self.host.holds.save()
