@@ -8,15 +8,16 @@ from collections.abc import Iterator
 from daemon.state.backup_histories import history_of, own_cluster
 from daemon.state.backups import Subject, find_target, policy_of, series_of, status_of
 from daemon.state.draft import Draft
-from daemon.state.services import has_own_volumes, is_job, slots_of, volume_of
+from daemon.state.services import is_job, volume_of
 from daemon.state.task_spec import named_mounts, spec_of
 from daemon.state.task_steps import stop_and_follow
-from daemon.state.tasks import alive, ended, gone, wanted
+from daemon.state.tasks import alive, ended, wanted
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
+from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
-from proto.objects_pb2 import Mount, Node, Service, Task, Volume
+from proto.objects_pb2 import Mount, Service, Task, Volume
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 from raft.store import Store
@@ -50,25 +51,6 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))
             yield service, hooks
-
-
-def is_scaled_away(store: Store, service: Service, volume: Volume) -> bool:
-    """Whether the service is to have no task that mounts the volume."""
-    slot = volume.meta.name.rpartition(".")[2]
-    slots = slots_of(service, store.table(Node).by_id(), [*store.table(Task).by("service", service.meta.id)])
-    return int(slot) not in slots if slot.isdecimal() and has_own_volumes(service.spec) else not slots
-
-
-def is_being_released(store: Store, volume: Volume) -> bool:
-    """Whether it has tasks, and all of them are stopping or about to."""
-
-    def stays(task: Task) -> bool:
-        service = store.get(Service, task.service_id)
-        return wanted(task) and service is not None and not is_scaled_away(store, service, volume)
-
-    on_host = store.table(Task).by("node", volume.node_id) if volume.node_id else ()
-    tasks = [each for each in on_host if not (gone(each) or each.fenced) and uses(each, volume)]
-    return bool(tasks) and not any(map(stays, tasks))
 
 
 def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:

@@ -16,7 +16,7 @@ from daemon.backup.target_access import host_access, own_access
 from daemon.context import VoterContext
 from daemon.data_backup import drills_plan, runs_plan, verification_plan
 from daemon.data_backup.attempts import CANCELLED, despite_locks, result_of
-from daemon.data_backup.jobs_plan import ended_staged_task, is_being_released, job_of, labels_of, plan_progress
+from daemon.data_backup.jobs_plan import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.data_backup.runs_plan import find_subject, plan_end, running
 from daemon.data_backup.stored_state import StateWriter
 from daemon.data_backup.target_locks import TargetLocks
@@ -27,6 +27,7 @@ from daemon.leader.loops import Loop, changes_to
 from daemon.state.backups import Subject, find_target, status_of
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
+from daemon.state.volume_release import is_being_released
 from daemon.volumes.role import Signal
 from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupTarget
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume

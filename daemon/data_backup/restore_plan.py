@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from daemon.commands.standalone import new_volume
 from daemon.commands.volume_import import volume_to_fill
 from daemon.commands.volumes import give_up_data, is_template
-from daemon.data_backup.jobs_plan import hooks_of, is_scaled_away
+from daemon.data_backup.jobs_plan import hooks_of
 from daemon.data_backup.runs_plan import CHANGING, is_changing, is_running
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
@@ -25,6 +25,7 @@ from daemon.state.services import follows_hosts, has_own_volumes
 from daemon.state.storage_changes import require
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import users_of
+from daemon.state.volume_release import is_scaled_away
 from daemon.state.volumes import bind, check_unused
 from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
 from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
@@ -75,8 +76,10 @@ def choose(
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not whole:
         words = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
-        reset = f"; to start empty: `fairway volume reset {name}`" * (not snapshots and lacks_data(volume))
-        raise Refused(f"{words}; --from names another target{reset}", Kind.NOT_FOUND)
+        reset = f"; to start empty: `fairway volume reset {name}`" * (
+            lacks_data(volume) and not (snapshots or request.target)
+        )
+        raise Refused(words + reset, Kind.NOT_FOUND)
     return whole[-1]
 
 
@@ -104,10 +107,10 @@ def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
-    """Whether it is about to turn out if its data are lost."""
-    asked = (each for each, node in nodes.items() if node.state == NODE_STATE_READY)
+    """Whether it is about to turn out if its data are lost. Right after `fairway restore`, no host is ready yet."""
+    asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
     unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
-    return unanswered or is_orphaned(volume, nodes)
+    return not asked or unanswered or is_orphaned(volume, nodes)
 
 
 def plan_restore(draft: Draft, wanted: Wanted, request: RestoreVolumeRequest) -> StartedBackups.Started:

@@ -161,11 +161,13 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         wait_ms = min(RETRY_MS_MIN << min(status.failures - 1, 10), RETRY_MS_MAX)
         status.due_unix_ms = min(following, draft.now_unix_ms + wait_ms)
     else:
-        first = status.good.snapshot.series != result.snapshot.series
+        first = (status.good.snapshot.series, status.good.snapshot.target) != (result.snapshot.series, run.target)
         if isinstance(subject, Volume):
             _judge_size(subject, run)
         remember(status, [*([] if first else status.known), result.snapshot], policy)
         status.good.CopyFrom(result)
+        if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
+            following = status.due_unix_ms  # for a change that this state may lack
         status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, following
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
@@ -199,12 +201,12 @@ def _judge_size(volume: Volume, run: BackupRun) -> None:
 
 
 def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
-    """Data are of little use without the app, the secrets and the images of their time."""
-    target = draft.store.table(BackupTarget).unique("name", name)
-    if target is None or not is_scheduled(target) or target.status.failure:
-        return
-    if first or draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX:
-        draft.edit(target).status.due_unix_ms = draft.now_unix_ms
+    """Data are of little use without the app, the secrets and the images of their time. After a volume's first backup
+    to a target, every stored state must know where to find it."""
+    for target in draft.store.table(BackupTarget).where(is_scheduled):
+        is_old = draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX
+        if (first or (is_old and target.meta.name == name)) and not target.status.failure:
+            draft.edit(target).status.due_unix_ms = draft.now_unix_ms
 
 
 def with_slots(store: Store, named: Volume) -> Iterator[Volume]:

@@ -167,6 +167,8 @@ def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
         yield f"A {'restore from' if status.run.HasField('restore') else 'backup to'} {status.run.target} is under way."
     elif status.awaited or status.loading:
         yield f"It has no data: {_restore_advice(full_name(volume))}."
+    if status.last.HasField("restore") and status.last.result.error and not status.HasField("run"):
+        yield f"The restore of {utc_text(status.last.started_unix_ms)} failed: {status.last.result.error}."
     if status.HasField("good"):
         made = status.good.snapshot
         age = duration_text(max(now_unix_ms - made.unix_ms, 1000) // 1000 * 1000)

@@ -208,9 +208,8 @@ def _wait(
             if state.HasField("result"):
                 return state.result
             if time.monotonic() > until_s:
-                raise CommandFailed(
-                    asked, f"it is not done yet and continues: fairway volume why {started.name}", EXIT_TIMED_OUT
-                )
+                ways = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
+                raise CommandFailed(asked, f"it is not done yet and continues: {ways}", EXIT_TIMED_OUT)
             heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)

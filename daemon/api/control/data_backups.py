@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 from copy import deepcopy
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import grpc
@@ -15,7 +15,6 @@ from daemon.access.call import Call
 from daemon.access.writes import check_action
 from daemon.backup.target_access import host_access
 from daemon.data_backup import passwords, runs_plan, targets
-from daemon.data_backup.jobs_plan import is_being_released
 from daemon.data_backup.leading import BackupController
 from daemon.data_backup.retention import chosen_for_removal, mark_damaged
 from daemon.errors import Kind, Refused
@@ -28,7 +27,8 @@ from daemon.state.history import predates_tenant
 from daemon.state.level import require_level
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.tenants import tenant_of
-from daemon.tenancy.target_grants import sharing_warnings
+from daemon.state.volume_release import is_being_released
+from daemon.tenancy.target_grants import sharing_warnings, usable_targets
 from proto import data_backups_pb2 as messages
 from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
@@ -41,9 +41,6 @@ from spec.volumes.backups import IMAGE, STATE, is_folder
 from spec.volumes.storage import full_name
 from spec.words import names_text
 from storage.restic.process import ResticFailure
-
-if TYPE_CHECKING:
-    from daemon.data_backup.restore_plan import Wanted
 
 R = TypeVar("R")
 
@@ -151,10 +148,9 @@ class ControlDataBackups:
             mark_foreign(states, own_cluster(call.store))
             return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
         volume = _named(call, request.volume)
-        found = await self._snapshots(call, _target_of(call, volume, request.target))
         restored = (each.backup_status.restored for each in runs_plan.with_slots(call.store, volume))
         last = max((each for each in restored if each.id), key=lambda each: each.started_unix_ms, default=None)
-        snapshots = _of_volume(call, found, volume, request.cluster, slots=True)
+        snapshots, _ = await self._find(call, volume, request, {}, slots=True)
         return messages.ListBackupsReply(snapshots=snapshots, restored=last)
 
     async def remove_backups(self, request: messages.RemoveBackupsRequest, call: Call) -> messages.ListBackupsReply:
@@ -195,7 +191,8 @@ class ControlDataBackups:
                 if len(reply.runs) >= RESTORES_MAX:
                     reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
                     break
-                wanted = await self._wanted(call, volume, request, listed)
+                found, asked = await self._find(call, volume, request, listed)
+                wanted = restore_plan.wanted_of(found, volume, names_text(asked, "targets"), request)
                 started = await commit(call, lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
                 reply.runs.append(started)
             except Refused as refused:
@@ -204,25 +201,38 @@ class ControlDataBackups:
                 reply.problems.append(refused.message)
         return reply
 
-    async def _wanted(
+    async def _find(
         self,
         call: Call,
         volume: Volume,
-        request: messages.RestoreVolumeRequest,
+        request: messages.ListBackupsRequest | messages.RestoreVolumeRequest,
         listed: dict[str, list[BackupSnapshot] | Refused],
-    ) -> Wanted:
-        """`listed`: the answers of the targets that were asked already, so that a silent one is waited for once."""
-        from daemon.data_backup.restore_plan import wanted_of
+        slots: bool = False,
+    ) -> tuple[list[BackupSnapshot], list[str]]:
+        """Its backups, oldest first, and the targets that were asked. Before a volume that lacks its data is said to
+        have none, all targets are. `listed` keeps their answers, so that a silent one is waited for once."""
+        from daemon.data_backup.restore_plan import lacks_data
 
-        target = _target_of(call, volume, request.target)
-        if target.meta.name not in listed:
-            try:
-                listed[target.meta.name] = await self._snapshots(call, target)
-            except Refused as refused:
-                listed[target.meta.name] = refused
-        if isinstance(answer := listed[target.meta.name], Refused):
-            raise Refused(f"volume {full_name(volume)}: {answer.message}", answer.kind)
-        return wanted_of(_of_volume(call, answer, volume, request.cluster), volume, target.meta.name, request)
+        async def at(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
+            found: list[BackupSnapshot] = []
+            for name in names:
+                if name not in listed:
+                    try:
+                        listed[name] = await self._snapshots(call, find_target(call.store, name))
+                    except Refused as refused:
+                        listed[name] = refused
+                if isinstance(answer := listed[name], Refused):
+                    choice = "; --from asks one target alone" if names[1:] else ""
+                    raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
+                found += answer
+            unique = sorted({each.id: each for each in found}.values(), key=lambda each: each.unix_ms)
+            return _of_volume(call, unique, volume, request.cluster, slots), names
+
+        searched = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
+        if searched and not (volume.backup.target or volume.backup_status.good.snapshot.target):
+            return await at(searched)
+        found, asked = await at(_likely_targets(call, volume, request.target))
+        return await at(searched) if searched and not found else (found, asked)
 
     async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
         with reaching(target.meta.name):
@@ -266,11 +276,15 @@ def _named(call: Call, text: str) -> Volume:
     return volume
 
 
+def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
+    """After a change of its target, its newest backup may be at either: a restored state does not know which."""
+    own = _target_of(call, volume, named).meta.name
+    last = {each.backup_status.good.snapshot.target for each in runs_plan.with_slots(call.store, volume)}
+    return [own] if named else sorted({own} | last.intersection(usable_targets(call.store, tenant_of(volume))))
+
+
 def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
-    """By default where its last backup went, where its next ones go, or the only one there is."""
-    if not named and (last := volume.backup_status.good.snapshot.target):
-        with contextlib.suppress(Refused):
-            return find_target(call.store, last, tenant_of(volume))
+    """By default where its backups go, or the only one there is."""
     name = named or volume.backup.target or volume.backup_status.good.snapshot.target
     if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
         with contextlib.suppress(Refused):

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+
+import trio
+
 from daemon import lookup
 from daemon.access.call import Call
 from daemon.commands.volume_import import plan_import, plan_imported
@@ -9,10 +13,15 @@ from daemon.errors import Refused
 from daemon.leader.writer import swapped
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
+from daemon.state.volume_release import is_being_released
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as messages
 from proto.process import clock
 from proto.rules.roles import Verb
+
+RELEASE_S_MAX = 15.0  # above the default grace period of a task, and below the time limit of a call
+POLL_S = 0.25
+_NEED_NO_TASKS = ("restore", "remove", "adopt")
 
 
 class ControlVolumes:
@@ -22,6 +31,7 @@ class ControlVolumes:
         first: messages.ImportVolumeRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an import must contain the volume")
+        await _wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
         volume, _ = await call.commit(
             lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id, call.tenant))
         )
@@ -46,6 +56,8 @@ class ControlVolumes:
 
         if request.HasField("adopt") and not call.access.rights.is_admin:  # the data may be another tenant's
             raise call.access.rights.refusal(Verb.ADMIN)
+        if request.WhichOneof("change") in _NEED_NO_TASKS:
+            await _wait_released(call, request.volume)
         volume_id, _ = await call.commit(lambda store, now, new_id: plan_change(store, request, now, new_id))
         return storage.ChangeVolumeReply(volume_id=volume_id)
 
@@ -54,3 +66,10 @@ class ControlVolumes:
 
         store = await call.current_store()
         return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))
+
+
+async def _wait_released(call: Call, named: str) -> None:
+    """`scale` returns before its tasks have stopped. The plan reports a volume that is unknown or still in use."""
+    with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
+        while is_being_released(call.store, lookup.find_volume(call.store, named)):  # noqa: ASYNC110 for seconds
+            await trio.sleep(POLL_S)

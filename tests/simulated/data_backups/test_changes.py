@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from spec.volumes.backups import DUMP, STOPPED
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import access, add_target
@@ -69,7 +71,7 @@ def test_a_restore_finds_the_last_backup_after_a_change_of_target(one: Cluster) 
     one.fairway(*BACK_UP)
     deployed(one, {"to": "nas"})
     one.fairway("volume", "restore", "db/data", "--as", "old")
-    assert "no backup at nas; --from" in refused(one, "volume", "restore", "db/data", "--as", "new", "--from", "nas")
+    assert "no backup at nas" in refused(one, "volume", "restore", "db/data", "--as", "new", "--from", "nas")
 
 
 def test_a_new_repository_gets_backups_at_once_or_raises_an_alert(one: Cluster) -> None:
@@ -83,3 +85,34 @@ def test_a_new_repository_gets_backups_at_once_or_raises_an_alert(one: Cluster) 
     assert "none of the earlier backups of db/data" in done.stderr
     assert "db/more: its last backup" in watch.fires("backup-unverified").reason
     assert one.links.repositories["/empty"].of("db/data")
+
+
+@pytest.mark.parametrize("newest", ["offsite", "nas", "usb"])
+def test_a_recovery_takes_the_newest_backup_wherever_it_went(one: Cluster, newest: str) -> None:
+    """The state is older than the backup. `usb` is no target of the volume, and has its only one."""
+    stored = [add_target(one, each) for each in ("offsite", "nas", "usb")]
+    stored[1].made, stored[2].made = 100, 200  # for ids of their own
+    deployed(one)
+    if newest != "usb":
+        one.fairway(*BACK_UP)
+    deployed(one, {"to": "nas"})
+    one.fairway("backup", "cluster", "--to", "offsite")
+    one.fairway("backup", "cluster", "--to", "offsite", "--stop")
+    write(one, a="newest")
+    one.fairway(*BACK_UP, "--to", newest)
+    old, fresh = one.hosts[0], one.new_host()
+    old.cut_power()
+    one.sleep(1)
+    one.fairway("restore", *access(one), "--yes", host=fresh)
+    one.fairway("node", "rm", "--force", old.name)
+    one.fairway("volume", "restore", "--all")
+    assert read(one, "a") == "newest"
+
+
+def test_a_restore_that_failed_unwatched_is_reported(one: Cluster) -> None:
+    add_target(one)
+    data = database(one, dump="echo rows", load="false")
+    one.fairway(*BACK_UP)
+    one.fairway(*RESTORE, "--detach")
+    one.wait_stored(lambda: not status(data).HasField("run"), "it ends")
+    assert "failed: on host-1: volume db/data: the load command" in one.fairway("volume", "why", "db/data").stdout

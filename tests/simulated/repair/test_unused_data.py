@@ -11,7 +11,7 @@ import pytest
 from daemon.identity.authority import cluster_of
 from tests.damage import commands_in, remove
 from tests.simulated.access.accounts import add_account, add_tenant, grant, put
-from tests.simulated.repair.notes import back_up, database, deploy_notes, follow_status, reboot, stop_notes, wait_whole
+from tests.simulated.repair.notes import back_up, database, deploy_notes, follow_status, reboot, wait_whole
 from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -53,7 +53,7 @@ def test_the_data_of_a_host_that_was_removed_are_named_kept_and_adopted(cluster:
     assert host.disks.records(data.id)[: len(before)] == before
     emptied = data.home
     assert "in use" in cluster.fairway(*commands_in(found["advice"])[0], ok=False).stderr
-    stop_notes(cluster)
+    cluster.fairway("scale", "notes/s=0")
     for each in ("notes/data", "notes/sized"):
         cluster.fairway(*commands_in(finding(cluster, each)["advice"])[0])
     cluster.fairway("scale", "notes/s=1")
@@ -61,6 +61,16 @@ def test_the_data_of_a_host_that_was_removed_are_named_kept_and_adopted(cluster:
     cluster.poll(lambda: emptied.name in (finding(cluster, data.name) or {"message": ""})["message"], "the others stay")
     remove(emptied.config.storage.volumes_folder / data.id)
     cluster.poll(lambda: not finding(cluster, data.name), "the warning ends with the folder")
+
+
+def test_data_that_make_way_for_a_move_are_still_named(cluster: Cluster) -> None:
+    data = deploy_notes(cluster)
+    remove_and_join(cluster, host := data.home)
+    cluster.fairway("volume", "move", data.name, host.name)
+    (folder,) = map(str, host.config.storage.volumes_folder.glob(".aside-*"))
+    cluster.poll(lambda: folder in cluster.fairway("doctor", ok=False).stdout, "doctor names them", every_s=2)
+    assert folder in cluster.fairway("volume", "why", data.name).stdout
+    assert folder in cluster.fairway("volume", "adopt", data.name, host.name, ok=False).stderr
 
 
 def test_in_a_strict_cluster_the_task_waits_for_them(cluster: Cluster) -> None:

@@ -1,0 +1,28 @@
+"""Whether the tasks of a volume are letting go of it, as after `fairway scale SERVICE=0`. Pure."""
+
+from __future__ import annotations
+
+from daemon.state.services import has_own_volumes, slots_of
+from daemon.state.tasks import gone, wanted
+from daemon.state.volumes import uses
+from proto.objects_pb2 import Node, Service, Task, Volume
+from raft.store import Store
+
+
+def is_scaled_away(store: Store, service: Service, volume: Volume) -> bool:
+    """Whether the service is to have no task that mounts the volume."""
+    slot = volume.meta.name.rpartition(".")[2]
+    slots = slots_of(service, store.table(Node).by_id(), [*store.table(Task).by("service", service.meta.id)])
+    return int(slot) not in slots if slot.isdecimal() and has_own_volumes(service.spec) else not slots
+
+
+def is_being_released(store: Store, volume: Volume) -> bool:
+    """Whether it has tasks, and all of them are stopping or about to."""
+
+    def stays(task: Task) -> bool:
+        service = store.get(Service, task.service_id)
+        return wanted(task) and service is not None and not is_scaled_away(store, service, volume)
+
+    on_host = store.table(Task).by("node", volume.node_id) if volume.node_id else ()
+    tasks = [each for each in on_host if not (gone(each) or each.fenced) and uses(each, volume)]
+    return bool(tasks) and not any(map(stays, tasks))
