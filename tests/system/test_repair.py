@@ -123,7 +123,7 @@ def test_the_only_voter_is_restored_in_place(tmp_path: Path) -> None:
         assert len([*notes.state.glob("raft.damaged-*/cluster.sqlite")]) == 1
 
 
-@pytest.mark.release
+@pytest.mark.release(seconds=100)
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_every_volume_has_its_data_whichever_file_is_damaged(tmp_path: Path, hosts: int, damage: str) -> None:
