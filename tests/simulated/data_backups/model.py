@@ -225,7 +225,10 @@ class History:
         copy.fairway("volume", "backup", "db/data")
         copy.fairway("backup", "cluster", "--to", "offsite")
         copy.wait_stored(lambda: not running(copy.store), "no backup is under way")
+        made = status(Data(copy, "db/data")).good.snapshot.id
         copy.hosts[0].cut_power()
+        listed = self._cluster.json("volume", "backups", "db/data")
+        assert [each["foreign"] for each in listed if each["id"].startswith(made)] == [True]
 
     def lose_all_hosts(self) -> None:
         self._settle()

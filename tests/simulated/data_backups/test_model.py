@@ -18,6 +18,14 @@ def test_a_recovery_gives_the_newest_good_backup(
     History(make_world(prod=1), seed, None, monkeypatch).play(sum(STEPS.values()))
 
 
+def test_a_restored_copy_that_wrote_last_does_not_win_the_recovery(
+    make_world: Callable[..., World], seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    history = History(make_world(prod=1), seed, None, monkeypatch)
+    history.restore_a_copy()
+    history.lose_all_hosts()
+
+
 @pytest.mark.root
 @pytest.mark.release(seconds=200)
 def test_so_it_does_with_the_real_restic(

@@ -63,12 +63,13 @@ def test_a_shorter_keep_needs_manage_and_frees_a_full_target(one: Cluster, nothi
 
     assert "manage" in deployer.deploy(keeping(1), ok=False).stderr
     deployer.deploy(keeping(6), "--settle", "0s")
+    one.fairway("backup", "rm", "--volume", "db/data")  # the next prune would be due in a day
     stored.failure = "restic: no space left on device"
     assert refused(one, "volume", "backup", "db/data") and status(data).failure
     stored.failure = ""
     said = one.deploy(keeping(1), "--settle", "0s").stderr
     assert f"(last=6 -> last=1): this removes backup {oldest[:8]}" in said
-    one.poll(lambda: len(stored.snapshots) == 1 and stored.prunes, "the space is freed")
+    one.poll(lambda: len(stored.snapshots) == 1 and stored.prunes == 2, "the space is freed")
     assert stored.made == 3
 
 

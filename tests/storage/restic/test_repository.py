@@ -292,6 +292,18 @@ def test_only_a_file_that_stays_is_missing_from_a_backup(
     assert (made.snapshot.incomplete, bool(made.error)) == (incomplete, incomplete)
 
 
+@pytest.mark.parametrize("code", [errno.EIO, errno.EUCLEAN, errno.ESTALE])
+def test_a_file_on_a_damaged_disk_does_not_count_as_deleted(
+    data: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def fail(_path: Path) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr("storage.restic.repository.birth_time_ns", fail)
+    _judge_errors(Outcome(INCOMPLETE, [{"error": {}, "item": "data/uploads"}]), data, 0, result := BackupResult())
+    assert result.snapshot.incomplete and "/uploads" in result.error
+
+
 def test_errors_beyond_those_that_are_checked_count_as_missing_files(data: Path) -> None:
     outcome, result = Outcome(INCOMPLETE), BackupResult()
     line = json.dumps({"message_type": "error", "error": {"Err": errno.ENOENT}, "item": "data/gone"}).encode()
