@@ -109,7 +109,7 @@ def join_addresses(reply: control_pb2.GetClusterReply, voters: Iterable[objects_
 
 
 def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:
-    if options.role is None:
+    if options.role is None and not options.replace:
         output.warn(
             "without --role this is a token for voters, and a voter gets the cluster's key, which opens all secrets. "
             "Use --role worker for hosts that only run tasks"

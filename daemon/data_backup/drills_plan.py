@@ -146,5 +146,6 @@ def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
     if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
         status = draft.edit(volume).backup_status
         status.drill.CopyFrom(run)
+        status.drill.result.error = run.result.error.replace(full_name(scratch), full_name(volume))  # in its advice
         if not run.result.error:
             status.restored.CopyFrom(run)

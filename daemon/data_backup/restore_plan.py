@@ -47,6 +47,7 @@ class Wanted:
     snapshot: BackupSnapshot
     passed_over: int = 0  # newer backups that are damaged
     earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
+    lost: BackupSnapshot | None = None  # a newer one that the cluster has made, and the repository does not list
 
 
 def choose(
@@ -92,7 +93,11 @@ def wanted_of(
         return Wanted(volume, chosen)
     damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
     earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
-    return Wanted(volume, chosen, damaged, earlier[-1] if earlier and not chosen.earlier_volume else None)
+    good = volume.backup_status.good.snapshot
+    meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
+    is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
+    before = earlier[-1] if earlier and not chosen.earlier_volume else None
+    return Wanted(volume, chosen, damaged, before, good if is_lost else None)
 
 
 def lacks_data(volume: Volume) -> bool:
@@ -124,6 +129,11 @@ def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolu
     run = volume.backup_status.run
     if wanted.passed_over:
         yield f"this is the newest backup that is whole; {wanted.passed_over} newer ones are damaged"
+    if (lost := wanted.lost) is not None:
+        yield (
+            f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
+            f"cannot be read; this is an older one. See `fairway backup verify --from {lost.target}`"
+        )
     if (earlier := wanted.earlier) is not None:
         yield (
             f"this backup was made after volume {full_name(wanted.volume)} was created anew or reset. For the data "

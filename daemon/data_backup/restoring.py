@@ -18,6 +18,7 @@ from daemon.agent.dump_gate import DumpGate, Stage
 from daemon.data_backup.attempts import enter_phase
 from daemon.data_backup.hooks import Hooked, Hooks
 from daemon.data_backup.work import DUMP_FILE, Work
+from daemon.errors import Refused
 from daemon.host.view import HostView
 from daemon.state.volumes import uses
 from daemon.volumes.importing import VolumeImports
@@ -30,7 +31,7 @@ from spec.volumes.backups import DUMP
 from storage import server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
-from storage.restic.process import Write
+from storage.restic.process import ResticFailure, Write
 
 POLL_S = 0.25
 SETTLE_S = 3.0  # a service without a health check is ready at once
@@ -48,6 +49,15 @@ class Restorer:
     may_have: Callable[[str], bool]
 
     async def restore(self, work: Work) -> BackupResult:
+        try:
+            return await self._restore(work)
+        except (Refused, ResticFailure) as error:
+            if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
+                raise
+            verify = f"`fairway backup verify --from {work.job.run.target}`"
+            raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
+
+    async def _restore(self, work: Work) -> BackupResult:
         run, volume = work.job.run, work.volume
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
         if run.staged or run.path:

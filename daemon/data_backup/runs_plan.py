@@ -141,6 +141,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
     if result.HasField("snapshot"):
         result.snapshot.target, result.snapshot.unix_ms = run.target, run.started_unix_ms
         result.snapshot.bytes, result.snapshot.files = result.bytes, result.files
+        result.snapshot.manual = not run.scheduled
         del result.snapshot.images[:]
     if run.HasField("restore"):
         assert isinstance(subject, Volume)
@@ -241,9 +242,13 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
         elif not run.id:
             require(draft, volume, Can.FILES, "be backed up")
             run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
+        else:
+            draft.edit(volume).backup_status.run.scheduled = False  # so that retention spares it
         if request.accept_size:
             draft.edit(volume).backup_status.run.accept_size = True
-        reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+        started = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+        if run.node_id and not request.cancel:
+            started.warnings.append(f"a backup of volume {name} was under way already, and may lack the latest changes")
     if not reply.runs:
         raise Refused("; ".join(reply.problems), Kind.NOT_POSSIBLE)
     return reply

@@ -42,7 +42,7 @@ from proto.objects_pb2 import Image
 from proto.process import clock
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
-from spec.volumes.backups import IMAGE, STATE
+from spec.volumes.backups import IMAGE, STATE, unreadable_words
 from spec.words import names_text
 from storage.restic.process import ResticFailure, Write
 from storage.restic.repository import Repository
@@ -135,6 +135,7 @@ class StoredState:
         self._folder = folder
         self._images: dict[str, str] = {}  # digest -> id of its snapshot
         self.origin = Origin()  # of the state that was fetched
+        self.warnings: list[str] = []
 
     async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
         """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
@@ -145,6 +146,8 @@ class StoredState:
             when = " from that time or before" if request.at_unix_ms else "; `fairway backup cluster` puts it there"
             raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
         require_one_history(states)
+        if unreadable := await self._repository.unreadable_snapshots():
+            self.warnings.append(f"Check that your latest changes are there: {unreadable_words(unreadable)}.")
         stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
         self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
         hosts = await derived_access(self._open, request.source, await self._repository.identify())

@@ -139,6 +139,15 @@ def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
     ]
 
 
+def twin_warnings(store: Store, target: BackupTarget) -> list[str]:
+    return [
+        f"the target {each.meta.name} has the same repository. When its password changes, give it to both: "
+        f"`fairway backup target create {each.meta.name} --replace`"
+        for each in store.table(BackupTarget)
+        if each.meta.id != target.meta.id and each.location.rstrip("/") == target.location.rstrip("/")
+    ]
+
+
 def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Of the volumes that name the target, and whose tenants may not use it."""
     name = target.meta.name

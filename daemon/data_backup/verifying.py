@@ -12,13 +12,14 @@ from daemon.errors import Refused
 from daemon.rpc.service import Send
 from daemon.state.backup_histories import mark_foreign, own_cluster
 from daemon.state.backups import Subject, shrinking_words, status_of
-from daemon.state.tenants import name_in_cluster
+from daemon.state.tenants import name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, BackupVerification, VerifyBackupsReply
 from proto.objects_pb2 import Volume
 from raft.store import Store
 from spec.volumes.backups import ID_CHARACTERS, IMAGE, STATE
+from spec.volumes.storage import full_name
 from spec.words import bytes_text, in_tenant, plural
-from storage.restic.process import ResticFailure
+from storage.restic.process import ResticFailure, ignore
 from storage.restic.repository import IDS_AT_ONCE_MAX, Repository
 
 SAMPLE_PERCENT = 5
@@ -104,8 +105,9 @@ class Verifier:
         except ResticFailure as error:
             raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
         self.repaired, self.packs = True, await self.hosts.packs()
-        damaged = await _damaged(self.hosts, await self.hosts.snapshots())
-        if not (damaged or corrupt):
+        snapshots, unreadable = await self.hosts.snapshots(), await self.hosts.unreadable_snapshots()
+        damaged = await _damaged(self.hosts, [each for each in snapshots if each.id not in unreadable])
+        if not (damaged or corrupt or unreadable):
             try:
                 await self.hosts.check("100%" if cause.ids else "")
             except ResticFailure as error:
@@ -113,24 +115,41 @@ class Verifier:
             else:
                 await self._tell("repository", f"it was repaired, and no backup lacks data ({cause})")
                 return
-        found.damaged, found.unrepaired = True, bool(corrupt or not damaged)
+        found.damaged, found.unrepaired = True, bool(corrupt or not (damaged or unreadable))
         found.damaged_ids.extend(each.id[:ID_CHARACTERS] for each in damaged[-DAMAGED_MAX:])
+        spoilt = {*unreadable, *(each.id for each in snapshots if each.files_id in unreadable)}
+        found.damaged_ids.extend(each[:ID_CHARACTERS] for each in sorted(spoilt)[:DAMAGED_MAX])
         advice = f"repair it with restic, then run `fairway backup verify --from {name}`"
         if corrupt:
             files = ", ".join(f"data/{each[:2]}/{each}" for each in corrupt[:SHOWN_MAX])
             advice = (
                 f"move {files} out of it, or upgrade restic to 0.17; then run `fairway backup verify --from {name}`"
             )
+        elif unreadable:
+            files = ", ".join(f"snapshots/{each}" for each in unreadable[:SHOWN_MAX])
+            advice = f"move {files} out of it, then run `fairway backup verify --from {name}`"
         elif damaged:
             advice = "the next backups store the lost data again where the volumes still have them"
         await self._fail("repository", f"it is damaged ({cause}); {advice}")
-        for subject in sorted({(each.tenant, each.volume) for each in damaged}):
-            ids = [each.id[:ID_CHARACTERS] for each in damaged if (each.tenant, each.volume) == subject]
-            tenant, volume = subject
-            options = f" --volume {volume}" * bool(volume) + f" --tenant {tenant}" * (tenant not in ("", "default"))
-            remove = f"`fairway backup rm --from {name}{options} {' '.join(ids[:SHOWN_MAX])}`"
-            message = f"{plural(len(ids), 'backup')} cannot be restored whole; after a new backup, run {remove}"
+        for tenant, volume in sorted({(each.tenant, each.volume) for each in damaged}):
+            own = [each for each in snapshots if (each.tenant, each.volume) == (tenant, volume)]
+            ids = [each.id[:ID_CHARACTERS] for each in damaged if (each.tenant, each.volume) == (tenant, volume)]
+            message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(own, ids)}"
             await self._fail(in_tenant(volume, tenant) or THE_STATE, message)
+
+    def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
+        """`backups`: of one volume or of the state, oldest first. A new backup may make the damaged ones whole, so
+        their removal is advised only after one, or where none can be made."""
+        name, newest = self.target.meta.name, backups[-1]
+        tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
+        present = {(tenant_of(each), full_name(each)) for each in self.store.table(Volume) if not why_no_data(each)}
+        is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids
+        known = {*damaged_ids} <= {*self.target.verification.damaged_ids}
+        if (is_whole and known) or (newest.volume and (newest.tenant, newest.volume) not in present):
+            options = f" --volume {newest.volume}" * bool(newest.volume) + tenant
+            return f"to remove them, run `fairway backup rm --from {name}{options} {' '.join(damaged_ids[:SHOWN_MAX])}`"
+        back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "backup cluster"
+        return f"run `fairway {back_up} --to {name}`, which may make them whole, and verify again"
 
     async def _try(self, subject: str, snapshot: BackupSnapshot) -> None:
         short = snapshot.id[:ID_CHARACTERS]
@@ -139,6 +158,8 @@ class Verifier:
         try:
             if snapshot.kind == STATE:
                 await check_state(self.hosts, snapshot.id, self.password)
+            for each in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
+                await self.hosts.dump(each, "/", ignore)  # only reading shows whether it needs the corrupt data
             if self.send is not None:
                 await self._tell(subject, await _restore_sample(self.hosts, snapshot))
         except ResticFailure as error:

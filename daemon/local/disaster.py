@@ -83,6 +83,7 @@ class LocalDisaster:
                     source.origin if source is not None else OF_A_FILE,
                 )
                 made.reply.plan.lost.extend(warnings)
+                made.reply.plan.next.extend(source.warnings if source is not None else ())
                 if place is not None:
                     return_to(place, made.store, made.identity.node_id, made.now_unix_ms)
                 if request.plan_only:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
@@ -16,7 +16,7 @@ from spec.problems import At
 from spec.table import Field, Part, Table
 from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
-from spec.words import duration_text
+from spec.words import duration_text, names_text
 
 # Kinds of snapshots in a repository.
 LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
@@ -238,3 +238,9 @@ def access_problems(access: BackupAccess) -> Iterator[str]:
         yield "a value contains a NUL character"
     if access.ByteSize() > ACCESS_BYTES_MAX:
         yield f"the settings have more than {ACCESS_BYTES_MAX >> 10} KiB"
+
+
+def unreadable_words(snapshot_ids: Sequence[str]) -> str:
+    """Nothing tells whose backups they were."""
+    names = names_text([each[:ID_CHARACTERS] for each in snapshot_ids], "snapshots")
+    return f"the repository has damaged snapshots ({names}), which may be newer than this backup"

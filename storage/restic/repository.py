@@ -102,6 +102,13 @@ class Repository:
         listed = await self._json("snapshots", f"--tag={tags.OURS}")
         return tags.joined(map(tags.snapshot_of, listed or ()))
 
+    async def unreadable_snapshots(self) -> list[str]:
+        """The ids of those whose own file is damaged. restic leaves them out of its lists, or has them in its cache."""
+        before = await self._list("snapshots")
+        read = await self._json("snapshots", "--no-cache", seconds_max=STALL_S_MAX)
+        missed = before - {each["id"] for each in read or ()}
+        return sorted(missed and missed & await self._list("snapshots"))  # others were removed meanwhile
+
     async def back_up_folder(
         self,
         folder: Path,
@@ -244,8 +251,11 @@ class Repository:
 
     async def packs(self) -> set[str]:
         """The ids of the files that hold its data."""
+        return await self._list("packs")
+
+    async def _list(self, kind: str) -> set[str]:
         await self.check_folder()
-        return {*(await self._answer("list", "packs", "--no-lock", seconds_max=STALL_S_MAX)).decode().split()}
+        return {*(await self._answer("list", kind, "--no-lock", seconds_max=STALL_S_MAX)).decode().split()}
 
     async def repair(self, suspects: Collection[str]) -> list[str]:
         """Makes restic forget the data that are lost, so that the next backup stores them again. `suspects`: ids from a

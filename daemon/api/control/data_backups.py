@@ -37,7 +37,7 @@ from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from raft.view import whole
-from spec.volumes.backups import IMAGE, STATE, is_folder
+from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
 from spec.volumes.storage import full_name
 from spec.words import names_text
 from storage.restic.process import ResticFailure
@@ -90,6 +90,7 @@ class ControlDataBackups:
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
         if initialised:
             warnings.extend(targets.empty_warnings(whole(call.store), target))
+        warnings.extend(targets.twin_warnings(whole(call.store), target))
         granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
         warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
@@ -104,7 +105,8 @@ class ControlDataBackups:
                 await store.changed(store.revision)
         why = target.status.failure or target.retention_problem or "that takes a while"
         kept = f"the old password works until the state is backed up and its keys are removed: {why}"
-        return messages.SetBackupTargetReply(target=without_secrets(target), warnings=[kept] * bool(target.old_key_ids))
+        warnings = [kept] * bool(target.old_key_ids) + targets.twin_warnings(whole(store), target)
+        return messages.SetBackupTargetReply(target=without_secrets(target), warnings=warnings)
 
     async def list_backup_targets(
         self, _request: messages.ListBackupTargetsRequest, call: Call
@@ -186,6 +188,7 @@ class ControlDataBackups:
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
         reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot] | Refused]()
+        unreadable: dict[str, list[str]] = {}  # ids of snapshots, by target
         for volume in volumes:
             try:
                 if len(reply.runs) >= RESTORES_MAX:
@@ -193,7 +196,13 @@ class ControlDataBackups:
                     break
                 found, asked = await self._find(call, volume, request, listed)
                 wanted = restore_plan.wanted_of(found, volume, names_text(asked, "targets"), request)
+                if restore_plan.lacks_data(volume) and (source := wanted.snapshot.target) not in unreadable:
+                    with reaching(source):  # a restored state may not know of the newest backup
+                        repository = self._open(host_access(call.identity, find_target(call.store, source)))
+                        unreadable[source] = await repository.unreadable_snapshots()
                 started = await commit(call, lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
+                if ids := unreadable.get(wanted.snapshot.target):
+                    started.warnings.append(unreadable_words(ids))
                 reply.runs.append(started)
             except Refused as refused:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:

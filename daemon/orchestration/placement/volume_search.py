@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.state import claims
+from daemon.state.backups import is_guarded
 from daemon.state.draft import Draft
 from daemon.state.task_steps import stop_and_follow
 from daemon.state.tasks import alive
@@ -117,5 +118,7 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
         lines.append(
             f"{volume.app}/{volume.failover.kept_as} may have its data from before the last failover.".lstrip("/")
         )
+    if is_guarded(volume):
+        lines.append(f"To restore its last backup: fairway volume restore {name}")
     lines.append(f"If a disk is not mounted, mount it. To start without the data: fairway volume reset {name}")
     return lines

@@ -100,15 +100,47 @@ def test_damage_stops_retention_and_a_restore_takes_the_newest_whole_backup(
     stored.lose(b"second")
     stored.transfer_s = 30
     said = one.fairway(*VERIFY, ok=False).stdout
-    assert f"fairway backup rm --from offsite --volume db/data {lost}" in said
+    assert "`fairway volume backup db/data --to offsite`" in said and "backup rm" not in said
     done = one.fairway("volume", "restore", "db/data", "--as", "old", "--detach")
     assert "1 newer ones are damaged" in done.stderr and "damaged" in one.fairway("volume", "backups", "db/data").stdout
     stored.transfer_s = 2
     one.poll(lambda: stored.made >= 5, "more are made", 200, every_s=1)
     assert stored.of("db/data")[0].id.startswith(whole)
+    assert f"fairway backup rm --from offsite --volume db/data {lost}" in one.fairway(*VERIFY, ok=False).stdout
     one.fairway("backup", "rm", "--from", "offsite", "--volume", "db/data", lost)
     one.poll(lambda: not stored.of("db/data")[0].id.startswith(whole), "retention goes on", 200, every_s=1)
     assert not target(one).verification.failures
+
+
+def test_no_restore_passes_over_an_unreadable_backup_in_silence(one: Cluster) -> None:
+    stored, data = add_target(one), deployed(one)
+    one.fairway(*BACK_UP)
+    one.fairway("backup", "cluster", "--to", "offsite")
+    one.fairway(*BACK_UP)
+    stored.spoil(newest := status(data).good.snapshot.id)
+    assert f"the last backup, {newest[:8]}" in one.fairway("volume", "restore", "db/data", "--as", "old").stderr
+    one.fairway("backup", "cluster", "--to", "offsite", "--stop")
+    assert f"move snapshots/{newest} out of it" in one.fairway(*VERIFY, ok=False).stdout
+    old, fresh = one.hosts[0], one.new_host()
+    old.cut_power()
+    one.sleep(1)
+    assert newest[:8] in one.fairway("restore", *access(one), "--yes", host=fresh).stdout
+    assert "fairway volume restore db/data" in one.fairway("volume", "why", "db/data").stdout
+    one.fairway("node", "rm", "--force", old.name)
+    assert f"damaged snapshots ({newest[:8]})" in one.fairway("volume", "restore", "--all").stderr
+
+
+def test_a_restore_that_meets_damage_names_the_verification(one: Cluster) -> None:
+    stored, _ = add_target(one), deployed(one)
+    write(one, a="precious")
+    one.fairway(*BACK_UP)
+    stored.lose(b"precious")
+    assert "`fairway backup verify --from offsite`" in refused(one, "volume", "restore", "db/data", "--as", "old")
+
+
+def test_two_names_for_one_repository_get_a_warning(one: Cluster) -> None:
+    add_target(one)
+    assert "offsite has the same repository" in one.fairway("backup", "target", "create", "twin", *access(one)).stderr
 
 
 def test_verify_fails_for_a_scheduled_volume_without_its_backup(one: Cluster) -> None:
@@ -174,7 +206,7 @@ def test_a_scheduled_drill_raises_an_alert_until_one_works(one: Cluster) -> None
     watch, data = Watch(one), database(one, {"to": "offsite", "drill": "* * * * *"}, check="test -e /data/wanted")
     write(one, rows="first")
     one.fairway(*BACK_UP)
-    assert "the check command ended with exit code 1" in watch.fires("backup-unverified", "db/data").reason
+    assert "db/data: the check command ended with exit code 1" in watch.fires("backup-unverified", "db/data").reason
     write(one, wanted="")
     one.fairway(*BACK_UP)
     watch.all_resolve()

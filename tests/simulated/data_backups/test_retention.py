@@ -82,3 +82,12 @@ def test_backups_are_removed_by_hand_but_not_the_last_good_one(one: Cluster) -> 
     assert "last good one" in refused(one, "backup", "rm", "--volume", "db/data", first, last)
     assert one.fairway("backup", "rm", "--volume", "db/data", first[:8]).stdout == f"{first[:8]}\n"
     assert [*stored.snapshots] == [last] and stored.prunes == 1
+
+
+def test_a_backup_by_hand_that_joins_a_scheduled_one_is_spared(one: Cluster, nothing_is_recent: None) -> None:
+    stored, data = add_target(one), deployed(one, EACH_MINUTE | {"keep": {"last": 1}})
+    one.wait_stored(lambda: status(data).run.node_id, "the schedule begins one")
+    assert "was under way already" in one.fairway("volume", "backup", "db/data").stderr
+    joined = status(data).good.snapshot.id
+    one.wait_stored(lambda: status(data).removed, "retention removes one", 200)
+    assert joined in stored.snapshots

@@ -31,6 +31,11 @@ class Stored:
     transfer_s: float = 2.0
     indexed: set[bytes] = field(default_factory=set)  # contents that restic believes to have
     present: set[bytes] = field(default_factory=set)
+    unreadable: list[str] = field(default_factory=list)  # ids of snapshots
+
+    def spoil(self, snapshot_id: str) -> None:
+        del self.snapshots[snapshot_id]
+        self.unreadable.append(snapshot_id)
 
     def lose(self, content: bytes) -> None:
         self.present.remove(content)
@@ -86,6 +91,9 @@ class FakeRepository:
 
     async def snapshots(self) -> list[BackupSnapshot]:
         return tags.joined(deepcopy(each) for each, _ in (await self._open()).snapshots.values())
+
+    async def unreadable_snapshots(self) -> list[str]:
+        return sorted((await self._open()).unreadable)
 
     async def back_up_folder(
         self,
@@ -172,6 +180,8 @@ class FakeRepository:
 
     async def check(self, share: str = "") -> None:
         stored = await self._open()
+        if stored.unreadable:
+            raise ResticFailure("restic: a snapshot cannot be loaded")
         for content in stored.indexed.union(*(files.values() for _, files in stored.snapshots.values())):
             self._read(content)
 

@@ -172,6 +172,16 @@ def test_after_a_repair_the_next_backup_is_whole(real: Repository, data: Path, t
     assert (tmp_path / "restored/data/large").read_bytes() == content
 
 
+def test_a_snapshot_whose_file_is_damaged_is_found_despite_the_cache(
+    real: Repository, data: Path, tmp_path: Path
+) -> None:
+    back_up(real, data)
+    assert not trio.run(real.unreadable_snapshots)
+    (file,) = tmp_path.glob(f"repo/snapshots/{back_up(real, data).snapshot.id}*")
+    os.truncate(file, 0)
+    assert trio.run(real.unreadable_snapshots) == [file.name]
+
+
 def test_paths_are_left_out_or_chosen(repository: Repository, data: Path, tmp_path: Path) -> None:
     for name in ("cache/a", "deep/cache/a", "deep/x.log", "x.log", "odd[1]*/a", "odd1/a"):
         (data / name).parent.mkdir(parents=True, exist_ok=True)
