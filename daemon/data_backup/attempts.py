@@ -20,7 +20,7 @@ from storage.restic.repository import Progress, Repository
 logger = logging.getLogger(__name__)
 
 LOCK_S_MAX = 2400.0  # restic finds a lock stale after 30 minutes
-PAUSE_S_MIN, PAUSE_S_MAX = 2.0, 300.0
+PAUSE_S_MIN, PAUSE_S_MAX = 2.0, 60.0
 CANCELLED = "it was cancelled"
 FAILURES = (StorageFailure, OSError, Refused, RuntimeFailure, TaskFailure)
 
@@ -45,7 +45,7 @@ async def despite_locks(repository: Repository, progress: BackupProgress, attemp
         except ResticFailure as error:
             if not error.locked or trio.current_time() > until_s:
                 raise
-        enter_phase(progress, "waits for a lock of the repository")
+        enter_phase(progress, "waits for a lock of the repository; one that a crash has left expires in 30 minutes")
         await trio.sleep(pause_s)
         with contextlib.suppress(ResticFailure):
             await repository.unlock()

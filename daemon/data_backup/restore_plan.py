@@ -32,6 +32,7 @@ from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volu
 from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
+from raft.store import Store
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, full_name
 from spec.words import names_text, utc_text
@@ -109,6 +110,13 @@ def lacks_data(volume: Volume) -> bool:
 def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     """Its host was removed, and its lease has yet to run out."""
     return bool(volume.node_id) and volume.node_id not in nodes and not volume.removing
+
+
+def waiting_volumes(store: Store) -> list[Volume]:
+    """Those that `restore --all` is for."""
+    nodes = store.table(Node).by_id()
+    lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
+    return sorted((each for each in lacking if not is_running(each)), key=full_name)
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:

@@ -64,7 +64,11 @@ async def prepare(open_repository: Open, access: BackupAccess) -> tuple[BackupAc
         repository_id, initialised = await own.identify(), True
     hosts = await derived_access(open_repository, access, repository_id)
     if not hosts.key_id:
-        await own.add_key(hosts.password)
+        try:
+            await own.add_key(hosts.password)
+        except ResticFailure as error:
+            why = "a target must be writable, so copy a read-only repository first"
+            raise ResticFailure(f"the key for hosts cannot be added ({error}); {why}") from None
         hosts.key_id = await open_repository(hosts).key_id()
     return hosts, initialised
 

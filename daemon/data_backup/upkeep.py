@@ -154,6 +154,7 @@ class TargetUpkeep:
             own, hosts = own_access(identity, target), host_access(identity, target)
             keys = await passwords.add_keys(self._open, own, hosts, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
+            self.note_changed(name, is_empty=False)
 
     async def remove(
         self, target: BackupTarget, subject_id: str, choose: Callable[[list[BackupSnapshot]], list[BackupSnapshot]]

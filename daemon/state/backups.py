@@ -7,7 +7,7 @@ from typing import Any
 
 from daemon.errors import Kind, Refused
 from daemon.state.backup_retention import keeps_less, size_words
-from daemon.state.tenants import grant_hint
+from daemon.state.tenants import advice_on, grant_hint
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
 from proto.objects_pb2 import Tenant, Volume
@@ -83,7 +83,7 @@ def waits_for_restore(volume: Volume) -> str:
     status, name = volume.backup_status, full_name(volume)
     if status.run.HasField("restore") and not (status.run.load or status.run.staged or status.run.path):
         return f"waits until volume {name} is restored"
-    return f"waits for the data of volume {name}: {_restore_advice(name)}" if status.awaited else ""
+    return f"waits for the data of volume {name}: {advice_on(volume, _restore_advice(name))}" if status.awaited else ""
 
 
 def is_staging(volume: Volume) -> bool:
@@ -165,6 +165,8 @@ def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
     status = volume.backup_status
     if status.HasField("run"):
         yield f"A {'restore from' if status.run.HasField('restore') else 'backup to'} {status.run.target} is under way."
+        if not status.run.HasField("restore"):
+            yield f"To see its progress, or what it waits for: fairway volume backup {full_name(volume)}"
     elif status.awaited or status.loading:
         yield f"It has no data: {_restore_advice(full_name(volume))}."
     if status.last.HasField("restore") and status.last.result.error and not status.HasField("run"):

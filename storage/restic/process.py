@@ -34,6 +34,7 @@ STOP_S_MAX = 15.0
 _GUARD = Path(__file__).with_name("guard.py")
 _OF_SSH = "subprocess "  # restic begins the lines of ssh with it
 _ID = re.compile(rb"\b[0-9a-f]{64}\b")
+_FRAME = re.compile(rb"\t\S+\.(go|s):\d+|(main|runtime|[\w.]+\.(com|org)/[\w./-]+)\.[\w.(*)]+")  # of a Go stack trace
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy")
 
 Write = Callable[[bytes], Awaitable[None]]
@@ -62,6 +63,8 @@ class Outcome:
     complained: trio.Event = field(default_factory=trio.Event)
 
     async def hear(self, line: bytes) -> None:
+        if _FRAME.fullmatch(line):
+            return
         if len(self.ids) < ERRORS_MAX:
             self.ids.update(each.decode() for each in _ID.findall(line))
         report = parsed(line)

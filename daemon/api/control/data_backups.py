@@ -101,7 +101,9 @@ class ControlDataBackups:
         with reaching(find_target(store, name).meta.name):
             await self._controller.upkeep.change_password(name, password, lambda plan: commit(call, plan))
         with trio.move_on_after(OLD_KEYS_S_MAX):
-            while runs_plan.is_running(target := find_target(store, name)) or passwords.has_old_keys(target):
+            while runs_plan.is_running(target := find_target(store, name)) or (
+                passwords.has_old_keys(target) and not target.retention_problem
+            ):
                 await store.changed(store.revision)
         why = target.status.failure or target.retention_problem or "that takes a while"
         kept = f"the old password works until the state is backed up and its keys are removed: {why}"
@@ -208,6 +210,12 @@ class ControlDataBackups:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
                     raise
                 reply.problems.append(refused.message)
+        if not request.volume:  # a change reaches no isolated tenant that it does not name
+            waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(whole(call.store))}
+            reply.problems.extend(
+                f"volumes of tenant {each} wait too; run `fairway volume restore --all --tenant {each}`"
+                for each in sorted(waiting & call.access.hidden)
+            )
         return reply
 
     async def _find(
@@ -256,16 +264,12 @@ class ControlDataBackups:
 async def _to_restore(call: Call, named: str) -> list[Volume]:
     """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost. So
     it does after a service was scaled down, until its tasks have stopped."""
-    from daemon.data_backup.restore_plan import is_orphaned, is_undecided, lacks_data
+    from daemon.data_backup.restore_plan import is_undecided, waiting_volumes
 
     store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
     while True:
         nodes = store.table(Node).by_id()
-        if named:
-            volumes = [*runs_plan.with_slots(store, _named(call, named))]
-        else:
-            lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
-            volumes = sorted((each for each in lacking if not runs_plan.is_running(each)), key=full_name)
+        volumes = [*runs_plan.with_slots(store, _named(call, named))] if named else waiting_volumes(store)
         changing = any(is_undecided(each, nodes) or is_being_released(store, each) for each in volumes)
         if trio.current_time() > until_s or not changing:
             return volumes

@@ -12,6 +12,7 @@ from daemon.tenancy.target_grants import grant_target
 from proto.data_backups_pb2 import BackupTarget
 from raft.features import SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel
+from tests.damage import commands_in
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.backups import access, add_target
 from tests.simulated.data_backups.app import deployed, refused
@@ -48,6 +49,22 @@ def test_an_isolated_tenant_that_shares_a_target_gets_a_warning(one: Cluster) ->
     assert not one.fairway(*create).stderr
     assert "shares the target offsite" in one.fairway("tenant", "update", "team", "--backup-target", "offsite").stderr
     assert "shares the target own" in one.fairway(*create, "--replace", "--for-tenant", "default").stderr
+
+
+def test_a_recovery_names_the_isolated_tenants_whose_volumes_wait(one: Cluster) -> None:
+    add_tenant(one, "team"), add_target(one, "offsite", "--for-tenant", "team")
+    one.fairway("image", "load", str(write_archive(one.folder / "image.tar", IMAGE, "1")), "--tenant", "team")
+    one.deploy(compose("wiki", {"data": {"x-fairway": {"backup": {"to": "offsite"}}}}), "--tenant", "team")
+    one.fairway("volume", "backup", "wiki/data", "--tenant", "team")
+    one.fairway("backup", "cluster", "--to", "offsite")
+    old, fresh = one.hosts[0], one.new_host()
+    old.cut_power()
+    one.sleep(1)
+    one.fairway("restore", *access(one), "--yes", host=fresh)
+    one.fairway("node", "rm", "--force", old.name)
+    (command,) = commands_in(refused(one, "volume", "restore", "--all"))
+    assert "Restored wiki/data" in one.fairway(*command).stdout
+    assert "No volume waits" in one.fairway("volume", "restore", "--all").stdout
 
 
 def test_a_grant_is_added_and_removed_by_itself(one: Cluster) -> None:

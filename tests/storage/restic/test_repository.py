@@ -314,6 +314,14 @@ def test_a_file_on_a_damaged_disk_does_not_count_as_deleted(
     assert result.snapshot.incomplete and "/uploads" in result.error
 
 
+def test_a_stack_trace_does_not_hide_the_cause() -> None:
+    outcome = Outcome(1)
+    frames = (b"github.com/restic/restic/internal/backend/rest.(*Backend).Remove", b"runtime.goexit")
+    for line in (b"server response: 403 Forbidden", *frames, b"\truntime/asm_amd64.s:1594"):
+        trio.run(outcome.hear, line)
+    assert str(outcome.failure(BackupAccess(password=PASSWORD))) == "restic: server response: 403 Forbidden"
+
+
 def test_errors_beyond_those_that_are_checked_count_as_missing_files(data: Path) -> None:
     outcome, result = Outcome(INCOMPLETE), BackupResult()
     line = json.dumps({"message_type": "error", "error": {"Err": errno.ENOENT}, "item": "data/gone"}).encode()
