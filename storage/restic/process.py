@@ -59,6 +59,7 @@ class Outcome:
     errors_dropped: bool = False  # there were more than ERRORS_MAX
     first: str = ""  # its first complaint
     said: list[str] = field(default_factory=list)  # its last lines, without those reports
+    of_ssh: str = ""  # the last line of its log
     ids: set[str] = field(default_factory=set)  # that it has mentioned, up to about ERRORS_MAX
     complained: trio.Event = field(default_factory=trio.Event)
 
@@ -80,10 +81,16 @@ class Outcome:
             self.first = text
             self.complained.set()
 
+    def read_ssh_log(self, path: str) -> None:
+        """restic may end before it has passed on why ssh failed, so ssh writes that to a file."""
+        with Path(path).open("rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - MESSAGE_CHARACTERS_MAX))
+            self.of_ssh = log.read().decode(errors="replace").strip().rpartition("\n")[2]
+
     def failure(self, access: BackupAccess, with_first: bool = False) -> ResticFailure:
         """`with_first`: for commands that go on after an error, and end with only the number of errors."""
         fatal = [each for each in self.said if each.startswith(("Fatal:", "unable to", "error:"))]
-        ssh = [each for each in self.said if each.startswith(_OF_SSH)]
+        ssh = [self.of_ssh] if self.of_ssh else [each for each in self.said if each.startswith(_OF_SSH)]
         text = "; ".join([*ssh[-1:], *(fatal or self.said)[-1:]]) or f"it ended with exit code {self.code}"
         if with_first and self.first not in text:
             text += f"; the first: {self.first}"
@@ -135,8 +142,9 @@ def memory_file(content: str) -> Iterator[str]:
         os.close(descriptor)
 
 
-def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack) -> str:
-    words = ["ssh", "-oBatchMode=yes", "-oServerAliveInterval=30", "-oConnectTimeout=30"]
+def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack, outcome: Outcome) -> str:
+    stack.callback(outcome.read_ssh_log, log := stack.enter_context(memory_file("")))
+    words = ["ssh", "-E", log, "-oBatchMode=yes", "-oServerAliveInterval=30", "-oConnectTimeout=30"]
     if access.ssh_key:
         words += ["-oIdentitiesOnly=yes", "-i", stack.enter_context(memory_file(access.ssh_key))]
     if access.known_hosts:
@@ -149,11 +157,13 @@ def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack) -> str:
     return shlex.join([*words, "-s", "--", host, "sftp"])
 
 
-def _settings(access: BackupAccess, work: Path, stack: contextlib.ExitStack) -> tuple[list[str], dict[str, str]]:
+def _settings(
+    access: BackupAccess, work: Path, stack: contextlib.ExitStack, outcome: Outcome
+) -> tuple[list[str], dict[str, str]]:
     """Options and environment."""
     options = list(access.options)
     if access.repository.startswith("sftp:") and not any(each.startswith("sftp.") for each in options):
-        options.append(f"sftp.command={_ssh_command(access, stack)}")
+        options.append(f"sftp.command={_ssh_command(access, stack, outcome)}")
     arguments = [f"--option={_quoted(each)}" for each in options]
     if access.ca_pem:
         arguments.append(f"--cacert={stack.enter_context(memory_file(access.ca_pem))}")
@@ -187,8 +197,9 @@ async def run(
     if (program := shutil.which("restic")) is None:
         raise ResticFailure(MISSING)
     await trio.Path(work).mkdir(mode=0o700, parents=True, exist_ok=True)
+    outcome = outcome or Outcome()
     with contextlib.ExitStack() as stack:
-        options, environment = _settings(access, work, stack)
+        options, environment = _settings(access, work, stack, outcome)
         lifeline, alive = (
             stack.enter_context(os.fdopen(*each, 0)) for each in zip(os.pipe(), ("rb", "wb"), strict=True)
         )
@@ -221,7 +232,7 @@ async def run(
                     alive.write(b"+")
 
         try:
-            return await _attend(process, write_input, output, outcome or Outcome())
+            return await _attend(process, write_input, output, outcome)
         finally:
             alive.close()
             await _end(process)
