@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path, PurePosixPath
@@ -17,9 +18,11 @@ from spec.volumes.backups import literal_pattern
 from storage.beneath import opened_folder, opened_top
 
 DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # that are searched; the last of one folder
+TABLESPACES_MAX = 100
 _POSTGRES = "PG_VERSION"
 _MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
 _POSTGRES_DATA = ("base", "global", "log", "postmaster.pid", "postmaster.opts", "current_logfiles", "standby.signal")
+_TABLESPACE = re.compile(r"PG_[\d.]+_\d{9}")  # the server's version, and the date of its catalog
 
 
 def _entries(folder: Path) -> list[os.DirEntry[str]]:
@@ -54,8 +57,20 @@ def server_patterns(top: Path, recipe: str = "") -> list[str]:
         if marker == _POSTGRES:
             entries = (each for each in _entries(top / folder) if not each.is_file(follow_symlinks=False))
             names = [*_POSTGRES_DATA, *(literal_pattern(each.name) for each in entries if each.name.startswith("pg_"))]
+            patterns += [literal_pattern(str(each)) for each in _tablespaces(top, folder)]
         patterns += [str(PurePosixPath(*map(literal_pattern, folder.parts), name)) for name in names]
     return patterns
+
+
+def _tablespaces(top: Path, server: PurePosixPath) -> Iterator[PurePosixPath]:
+    """Their links name paths in the container, which has mounted the server's folder or one above it."""
+    for link in filter(os.DirEntry.is_symlink, _entries(top / server / "pg_tblspc")[:TABLESPACES_MAX]):
+        parts = Path(link.path).readlink().parts[1:][-DEPTH_MAX:]
+        for start, above in itertools.product(range(len(parts) + 1), [server, *server.parents]):
+            folder = above.joinpath(*parts[start:])
+            if names := [each.name for each in _entries(top / folder) if _TABLESPACE.fullmatch(each.name)]:
+                yield folder / max(names, key=lambda name: name.rpartition("_")[2])
+                break
 
 
 def hold_back_settings(top: Path) -> list[PurePosixPath]:

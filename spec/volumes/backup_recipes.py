@@ -51,9 +51,18 @@ _POSTGRES = Recipe(
 export PGUSER="$(secret "$POSTGRES_USER" "$POSTGRES_USER_FILE")"
 export PGPASSWORD="$(secret "$POSTGRES_PASSWORD" "$POSTGRES_PASSWORD_FILE")"
 : "${PGUSER:=postgres}"
+export PGOPTIONS="$PGOPTIONS -c default_transaction_read_only=off -c statement_timeout=0"
 sql() { psql -XqAt -v ON_ERROR_STOP=1 "$@"; }
 """,
-    dump="pg_dumpall --clean --if-exists --quote-all-identifiers -l template1 && end_of_dump",
+    # A restore has an empty folder for a tablespace only if that is in the volume, and outside the server's own folder.
+    dump=r"""
+option=$(sql -d template1 -v volume="${FAIRWAY_VOLUME%/}/" <<'END'
+SELECT DISTINCT '--no-tablespaces' FROM pg_tablespace, concat(pg_tablespace_location(oid), '/') AS path
+WHERE path <> '/' AND (strpos(path, :'volume') <> 1 OR strpos(path, current_setting('data_directory') || '/') = 1)
+END
+) || exit
+pg_dumpall $option --clean --if-exists --quote-all-identifiers -l template1 && end_of_dump
+""",
     ready="retry pg_isready -h 127.0.0.1; retry sql -d template1 -c 'SELECT 1'",
     load=r"""
 sql -d template1 <<'END' || exit

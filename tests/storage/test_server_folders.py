@@ -35,3 +35,11 @@ def test_settings_come_back_once_the_server_has_made_its_folder(tmp_path: Path) 
     (top / "pg/PG_VERSION").write_text("new")
     put_back_settings(top, folders)
     assert [(top / "pg" / each).read_text() for each in ("PG_VERSION", "pg_hba.conf")] == ["new", str(top)]
+
+
+def test_the_tablespaces_of_the_running_server_are_left_out(tmp_path: Path) -> None:
+    spaces = ("ts/PG_15_202209061/1", "ts/PG_9.6_201608131/1", "copy/ts/PG_15_202209061/1")
+    top = make(tmp_path, "pg/PG_VERSION", "pg/postmaster.pid", "pg/pg_tblspc/note", *spaces)
+    (top / "pg/pg_tblspc/1").symlink_to("/var/lib/postgresql/ts")
+    (top / "pg/pg_tblspc/2").symlink_to("/another/volume")
+    assert [each for each in server_patterns(top) if "PG_" in each] == ["ts/PG_15_202209061"]

@@ -37,9 +37,17 @@ class Database:
 
 
 PSQL = "psql -U owner -XqAt -v ON_ERROR_STOP=1"
+WAIT_POSTGRES = "until pg_isready -h 127.0.0.1; do sleep 0.2; done"
 MARIADB = "MYSQL_PWD=$MARIADB_ROOT_PASSWORD mariadb -uroot -BN"
 VALKEY = "REDISCLI_AUTH=secret valkey-cli"
 SQLITE = "sqlite3 -cmd '.timeout 10000'"
+
+
+def tablespace(folder: str) -> str:
+    return f"""mkdir {folder}; chown $(stat -c %u $PGDATA) {folder}
+        {PSQL} -c "create tablespace space location '{folder}'" -c 'create table spaced tablespace space as select 5'"""
+
+
 DATABASES = {
     "postgres": Database(
         recipe_images.postgres,
@@ -49,11 +57,14 @@ DATABASES = {
             {PSQL} -d second -c "create table users (id int primary key, name text); alter table users owner to app;
                 insert into users values (1, 'CREATE ROLE \\"owner\\";')"
             {PSQL} -d shop -c 'create table a as select 0 as n; create table b as select 0 as n'
+            {PSQL} -c 'create database archive' -c 'alter database archive set default_transaction_read_only = on'
+            {tablespace("/data/space")}
             echo '# a setting' >>$PGDATA/pg_hba.conf""",
         write=f"{PSQL} -d shop -c 'update a set n = n + 1; update b set n = n + 1'",
         counters=f"{PSQL} -d shop -c 'select n from a' -c 'select n from b'",
         describe=f"""{PSQL} -c '\\du' -c 'select datname from pg_database order by 1' -c '\\dt' -c 'table notes'
-            {PSQL} -d second -c '\\dt' -c 'table users'; tail -n 1 $PGDATA/pg_hba.conf""",
+            {PSQL} -d second -c '\\dt' -c 'table users'; tail -n 1 $PGDATA/pg_hba.conf
+            {PSQL} -c '\\drds' -c '\\db' -c 'table spaced'""",
         migrate=f"""{PSQL} -d second -c 'create table orders (id int references users); create table loose ()'
             {PSQL} -c 'create role later' -c 'create database third'""",
         destroy="cd $PGDATA; rm -r base; echo broken >global/pg_control",
@@ -181,12 +192,26 @@ def test_a_destroyed_database_comes_back_as_it_was(cluster: Cluster, name: str) 
     cluster.remove(name)
 
 
+def test_a_tablespace_that_a_restore_cannot_create_comes_back_in_the_default_one(cluster: Cluster) -> None:
+    database_images.load(cluster, "postgres:1", recipe_images.postgres())
+    deploy(cluster, "postgres", "postgres")
+    run_in_task(cluster, "postgres/db", "sh", "-ec", f"{WAIT_POSTGRES}; {tablespace('$PGDATA/space')}")
+    cluster.fairway("volume", "backup", "postgres/data")
+    cluster.fairway("volume", "restore", "postgres/data", "--replace")
+    cluster.wait(lambda: cluster.ready("postgres/db", 1, "host-1"), "it serves again")
+    assert run_in_task(cluster, "postgres/db", "sh", "-c", f"{PSQL} -c 'table spaced'") == "5\n"
+    cluster.remove("postgres")
+
+
 def test_a_drill_fails_for_a_dump_that_is_cut_short(cluster: Cluster) -> None:
     database_images.load(cluster, "postgres:1", recipe_images.postgres())
-    wait = "until pg_isready -h 127.0.0.1; do sleep 0.2; done"
     dump = ["sh", "-c", "pg_dump -U owner -Fc shop | head -c 600"]
-    deploy(cluster, "postgres", {"dump": dump, "load": ["sh", "-c", f"{wait}; pg_restore -U owner -d shop --clean"]})
-    run_in_task(cluster, "postgres/db", "sh", "-c", wait)
+    deploy(
+        cluster,
+        "postgres",
+        {"dump": dump, "load": ["sh", "-c", f"{WAIT_POSTGRES}; pg_restore -U owner -d shop --clean"]},
+    )
+    run_in_task(cluster, "postgres/db", "sh", "-c", WAIT_POSTGRES)
     cluster.fairway("volume", "backup", "postgres/data")
     done = cluster.fairway("backup", "verify", "--drill", "--volume", "postgres/data", ok=False)
     assert done.returncode == 1 and "pg_restore: error: could not read from input file" in done.stdout
