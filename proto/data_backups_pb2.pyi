@@ -540,6 +540,7 @@ class BackupStatus(_message.Message):
     RESTORED_FIELD_NUMBER: _builtins.int
     DRILL_FIELD_NUMBER: _builtins.int
     DRILL_DUE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    ADOPTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """empty: the id of the volume or target"""
     failure: _builtins.str
@@ -561,6 +562,8 @@ class BackupStatus(_message.Message):
     """the backups that were removed last, in words"""
     drill_due_unix_ms: _builtins.int
     """0: not worked out yet"""
+    adopted_unix_ms: _builtins.int
+    """backups from before may be of the data that the volume gave up then"""
     @_builtins.property
     def run(self) -> Global___BackupRun:
         """under way"""
@@ -615,10 +618,11 @@ class BackupStatus(_message.Message):
         restored: Global___BackupRun | None = ...,
         drill: Global___BackupRun | None = ...,
         drill_due_unix_ms: _builtins.int = ...,
+        adopted_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

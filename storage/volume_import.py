@@ -127,13 +127,15 @@ def _exists(folder: int, name: bytes) -> bool:
 
 
 def keep_replaced(path: Path, now_unix_ms: int) -> Path | None:
-    """After `commit`: keeps the old data for REPLACED_MS, and returns where; blocking. Those of an earlier call stay
-    instead, since a second restore usually corrects the first."""
+    """After `commit`: keeps the old data for REPLACED_MS, and returns where; blocking. Of earlier calls, only those of
+    the first stay too, since further restores usually correct the first."""
     remove_expired(path, now_unix_ms)
     old = next((each for name in (_OLD, _ROOT) if (each := _beside(path) / name).is_dir()), None)
     usage = shutil.disk_usage(path)
-    if old is None or is_empty(old) or replaced_folders(path) or usage.free < REPLACED_FREE_SHARE_MIN * usage.total:
+    if old is None or is_empty(old) or usage.free < REPLACED_FREE_SHARE_MIN * usage.total:
         return None
+    for each in sorted(replaced_folders(path))[1:]:
+        remove_tree(each)
     durable.rename(old, kept := path.with_name(f"{_REPLACED}{now_unix_ms}"))
     return kept
 

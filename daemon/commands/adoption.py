@@ -7,13 +7,16 @@ from copy import deepcopy
 from daemon.errors import Kind, Refused
 from daemon.orchestration.placement.volume_search import stop_users, take_found
 from daemon.state import claims, unused_data
-from daemon.state.backups import series_of
+from daemon.state.backups import is_guarded, series_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import host_refusal
 from daemon.state.volumes import check_unused, clones_of
+from proto.data_backups_pb2 import BackupStatus
 from proto.objects_pb2 import Node, Service, Task, Volume
 from proto.storage_pb2 import UnusedData
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
+
+FIRST_BACKUP_MS = 300_000  # until its service runs again, which a dump needs
 
 
 def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
@@ -21,6 +24,8 @@ def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
     data = _choose(draft, volume, node)
     _check(draft, volume, node, data)
     stop_users(draft, volume, f"volume {volume.meta.name} has adopted other data")
+    if _has_data(volume) and volume.HasField("backup_status"):
+        _begin_series(draft, volume)
     if data.find.volume_id != volume.meta.id:
         volume = _with_id(draft, volume, data.find.volume_id)
     for name in ("snapshots", "source"):
@@ -29,6 +34,18 @@ def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
     volume.search.finds[node.meta.id].CopyFrom(data.find)
     take_found(draft, volume, node)
     return volume
+
+
+def _has_data(volume: Volume) -> bool:
+    return claims.has_held_data(volume) and not volume.HasField("search")
+
+
+def _begin_series(draft: Draft, volume: Volume) -> None:
+    """Its backups say nothing of the adopted data."""
+    status = BackupStatus(series=draft.new_id(), guarded=is_guarded(volume), adopted_unix_ms=draft.now_unix_ms)
+    status.incomplete_ids.extend(volume.backup_status.incomplete_ids)
+    status.due_unix_ms = draft.now_unix_ms + FIRST_BACKUP_MS if volume.backup.cron else 0
+    volume.backup_status.CopyFrom(status)
 
 
 def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
@@ -55,7 +72,7 @@ def _check(draft: Draft, volume: Volume, node: Node, data: UnusedData) -> None:
     busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
     if busy or clones_of(draft.store, volume):
         raise _refusal(volume, "it is being moved, cloned, backed up or restored")
-    if claims.has_held_data(volume) and not volume.HasField("search"):
+    if _has_data(volume):
         check_unused(volume, (task for task in draft.store.table(Task) if task.node_id))
 
 

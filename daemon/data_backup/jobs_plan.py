@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator
+from pathlib import PurePosixPath
 
 from daemon.state.backup_histories import history_of, own_cluster
 from daemon.state.backups import Subject, find_target, policy_of, series_of, status_of
@@ -109,6 +110,15 @@ def restart_users(draft: Draft, volume: Volume, why: str) -> None:
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
             stop_and_follow(draft, task, why)
+
+
+def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
+    """Tasks that mount the restored path, or one below it, still have what was there before."""
+    for task in filter(alive, _tasks_of(draft, volume)):
+        service = draft.store.get(Service, task.service_id)
+        mounts = mounts_of(draft.store, service, volume) if service is not None else []
+        if any(PurePosixPath(each.subpath).is_relative_to(path) for each in mounts):
+            stop_and_follow(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
 
 
 def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, restarts: int) -> None:

@@ -92,6 +92,13 @@ def wanted_of(
     chosen = choose(snapshots, volume, target, request)
     if request.snapshot:
         return Wanted(volume, chosen)
+    if chosen.unix_ms < volume.backup_status.adopted_unix_ms and not (request.cluster or request.name):
+        name = full_name(volume)
+        raise Refused(
+            f"volume {name} has adopted other data since its backup of {utc_text(chosen.unix_ms)}. Choose one of "
+            f"`fairway volume backups {name}` with --backup ID, or those of an earlier cluster with --cluster",
+            Kind.NOT_POSSIBLE,
+        )
     damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
     earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
     good = volume.backup_status.good.snapshot
@@ -144,8 +151,8 @@ def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolu
         )
     if (earlier := wanted.earlier) is not None:
         yield (
-            f"this backup was made after volume {full_name(wanted.volume)} was created anew or reset. For the data "
-            f"from before that, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
+            f"this backup was made after volume {full_name(wanted.volume)} was created anew, reset or adopted. For the "
+            f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
         )
     if run.load and not run.staged and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 
 from daemon.data_backup.drills_plan import plan_drill_end
-from daemon.data_backup.jobs_plan import restart_users
+from daemon.data_backup.jobs_plan import restart_mounters, restart_users
 from daemon.data_backup.verification_plan import plan_recheck
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_volume
@@ -184,7 +184,9 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
         restart_users(draft, volume, f"the restore of volume {volume.meta.name} has failed")
     elif not run.result.error:
         status.awaited = status.loading = False
-        if not run.path and (run.load or run.restore.kind != DUMP):
+        if run.path:
+            restart_mounters(draft, volume, run.path)
+        elif run.load or run.restore.kind != DUMP:
             status.restored.CopyFrom(run)
 
 

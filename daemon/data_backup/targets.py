@@ -9,7 +9,7 @@ from copy import deepcopy
 
 import trio
 
-from daemon.backup.target_access import set_access
+from daemon.backup.target_access import host_access, own_access, set_access
 from daemon.data_backup.verification_plan import SOON_MS, plan_due, plan_recheck
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
@@ -49,9 +49,18 @@ def _host_password(password: str, repository_id: str) -> str:
     return hashlib.scrypt(password.encode(), salt=salt, n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32).hex()
 
 
-async def prepare(open_repository: Open, access: BackupAccess) -> tuple[BackupAccess, bool]:
+def kept_host_password(identity: Identity, before: BackupTarget | None, access: BackupAccess) -> str:
+    """While place and password stay, so does that of hosts: the earlier repository may come back, as a swapped disk."""
+    if before is None:
+        return ""
+    own = own_access(identity, before)
+    stays = (own.repository, own.password) == (access.repository, access.password)
+    return host_access(identity, before).password if stays else ""
+
+
+async def prepare(open_repository: Open, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
     """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
-    repository is new. Raises ResticFailure, OSError."""
+    repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
     own, initialised = open_repository(access), False
     await own.check_folder(initialised=False)
     try:
@@ -62,7 +71,7 @@ async def prepare(open_repository: Open, access: BackupAccess) -> tuple[BackupAc
         except ResticFailure as error:
             raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
         repository_id, initialised = await own.identify(), True
-    hosts = await derived_access(open_repository, access, repository_id)
+    hosts = await derived_access(open_repository, access, repository_id, kept)
     if not hosts.key_id:
         try:
             await own.add_key(hosts.password)
@@ -73,10 +82,13 @@ async def prepare(open_repository: Open, access: BackupAccess) -> tuple[BackupAc
     return hosts, initialised
 
 
-async def derived_access(open_repository: Open, access: BackupAccess, repository_id: str) -> BackupAccess:
+async def derived_access(
+    open_repository: Open, access: BackupAccess, repository_id: str, kept: str = ""
+) -> BackupAccess:
     """That of hosts, for the operator's. It has no `key_id` where the repository lacks that key."""
     hosts = deepcopy(access)
-    hosts.password, hosts.key_id = await trio.to_thread.run_sync(_host_password, access.password, repository_id), ""
+    hosts.password = kept or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
+    hosts.key_id = ""
     with contextlib.suppress(ResticFailure):
         hosts.key_id = await open_repository(hosts).key_id()
     return hosts

@@ -9,14 +9,18 @@ from daemon.errors import Refused, about
 from daemon.state.backups import find_target, policy_of
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
+from daemon.state.services import is_job
+from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
-from proto.objects_pb2 import Volume
+from proto.objects_pb2 import ServiceSpec, Volume
 from raft.features import RECOVERY_LEVEL, SITES_LEVEL
 from raft.store import Store
 from spec.volumes.backup_recipes import has_dump
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
 from spec.volumes.storage import volume_and_slots
+
+_JOB = "is a job, and a dump needs a running task; remove x-fairway.backup from it to have the files copied"
 
 
 def check_policy(store: Store, tenant: str, name: str, spec: control.VolumeSpec) -> None:
@@ -30,6 +34,9 @@ def policy_warnings(app: control.AppSpec) -> Iterator[str]:
     for name, spec in sorted(app.volumes.items()):
         if spec.backup.HasField("keep") and not spec.backup.cron:
             yield f"volume {name} has no schedule, so `keep` has no effect: `fairway backup rm` removes its backups"
+    for name, service in sorted(app.services.items()):
+        if service.backup.HasField("dump") and is_job(service):
+            yield f"service {name} {_JOB}"
 
 
 def check_hooks(store: Store, app: control.AppSpec) -> None:
@@ -50,8 +57,17 @@ def check_hooks(store: Store, app: control.AppSpec) -> None:
                 continue
             if not hooks.volume and len(mounted) > 1:
                 raise Refused(f"service {name} has several volumes; say with `volume` which one its dump stands for")
+            if hooks.recipe:
+                _check_recipe(name, spec, hooks.volume or mounted[0])
             if (other := dumped.setdefault(hooks.volume or mounted[0], name)) != name:
                 raise Refused(f"services {other} and {name} both have a dump of volume {hooks.volume or mounted[0]}")
+
+
+def _check_recipe(name: str, spec: ServiceSpec, volume: str) -> None:
+    if is_job(spec):
+        raise Refused(f"service {name} {_JOB}")
+    if all(each.read_only for each in named_mounts(spec) if each.source == volume):
+        raise Refused(f"service {name} mounts volume {volume} read-only, so its recipe could not restore it")
 
 
 def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:

@@ -82,9 +82,10 @@ class ControlDataBackups:
     ) -> messages.SetBackupTargetReply:
         if request.only_password:
             return await self._change_password(call, request.name, request.access.password)
-        targets.check_request(await call.current_store(), request)
+        before = targets.check_request(await call.current_store(), request)
+        kept = targets.kept_host_password(call.identity, before, request.access)
         with reaching(request.name):
-            hosts, initialised = await targets.prepare(self._open, request.access)
+            hosts, initialised = await targets.prepare(self._open, request.access, kept)
         target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
         self._controller.upkeep.note_changed(request.name, initialised)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]

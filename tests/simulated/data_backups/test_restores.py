@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import database, deployed, read, refused, status, write
-from tests.simulated.volumes import Data, image
+from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.restic import Stored
 
 RESTORE = ("volume", "restore", "db/data", "--replace")
 
@@ -51,14 +53,17 @@ def test_what_a_dump_has_replaced_stays_for_a_week(one: Cluster, monkeypatch: py
     monkeypatch.setattr("storage.volume_import.REPLACED_FREE_SHARE_MIN", 0)
     data = backed_up(one)
     assert "stays for 7 days" in one.fairway(*RESTORE).stderr
-    one.fairway(*RESTORE)
+    for rows in ("third", "fourth"):
+        one.wait_serving("db/s", 1)
+        write(one, rows=rows)
+        one.fairway(*RESTORE)
     one.wait_serving("db/s", 1)
     one.fairway("volume", "backup", "db/data")
-    (kept,) = (data.home.config.storage.volumes_folder / data.id).glob(".data.replaced-*")
-    assert (kept / "rows").read_text() == "second"
+    kept = sorted((data.home.config.storage.volumes_folder / data.id).glob(".data.replaced-*"))
+    assert [(each / "rows").read_text() for each in kept] == ["second", "fourth"]
     monkeypatch.setattr("storage.volume_import.REPLACED_MS", 0)
     one.fairway("volume", "backup", "db/data")
-    assert not kept.exists()
+    assert not any(each.exists() for each in kept)
 
 
 @pytest.mark.parametrize("restart", ["always", "no"])
@@ -164,3 +169,42 @@ def test_one_file_or_folder_is_restored_while_the_task_runs(one: Cluster) -> Non
     one.fairway(*restore, "files/", "--replace")
     assert [read(one, each) for each in ("files/b", "files/c", "other")] == ["b", None, "new"]
     assert one.serving("db/s")[0].meta.id == task.meta.id
+
+
+@pytest.mark.parametrize(("path", "restarts"), [("files", True), ("files/deep", True), ("files/deep/a", False)])
+def test_a_task_that_mounts_the_restored_path_is_restarted(one: Cluster, path: str, restarts: bool) -> None:
+    add_target(one), deployed(one)
+    write(one, files__deep__a="a")
+    one.fairway("volume", "backup", "db/data")
+    mount = {"type": "volume", "source": "data", "target": "/data", "volume": {"subpath": "files/deep"}}
+    app = json.loads(compose("db", {"data": {}}))
+    app["services"]["s"]["volumes"] = [mount]
+    one.deploy(json.dumps(app))
+    (task,) = one.serving("db/s")
+    one.fairway(*RESTORE, "--path", path)
+    one.sleep(20)
+    assert (one.serving("db/s")[0].meta.id != task.meta.id) == restarts
+
+
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [({"volumes": ["data:/data:ro"]}, "read-only"), ({"deploy": {"mode": "replicated-job"}}, "is a job")],
+)
+def test_a_recipe_that_could_not_restore_is_refused(one: Cluster, keys: Any, cause: str) -> None:
+    app = json.loads(compose("db", {"data": {}}))
+    app["services"]["s"] |= {"x-fairway": {"backup": "sqlite"}, **keys}
+    one.load_image()
+    assert cause in one.deploy(json.dumps(app), ok=False).stderr
+    assert not one.tasks("db/s")
+
+
+def test_two_disks_take_turns_as_one_target(one: Cluster) -> None:
+    backed_up(one)
+    disks = [one.links.repositories["/offsite"], Stored(name=b"another disk")]
+    one.links.repositories["/offsite"] = disks[1]
+    add_target(one, "offsite", "--replace")
+    one.fairway("volume", "backup", "db/data")
+    for disk, rows in zip(disks, ("first", "second"), strict=True):
+        one.links.repositories["/offsite"] = disk
+        one.fairway(*RESTORE)
+        assert read(one, "rows") == rows

@@ -11,6 +11,7 @@ import pytest
 from daemon.identity.authority import cluster_of
 from tests.damage import commands_in, remove
 from tests.simulated.access.accounts import add_account, add_tenant, grant, put
+from tests.simulated.backups import add_target
 from tests.simulated.repair.notes import back_up, database, deploy_notes, follow_status, reboot, wait_whole
 from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
@@ -61,6 +62,21 @@ def test_the_data_of_a_host_that_was_removed_are_named_kept_and_adopted(cluster:
     cluster.poll(lambda: emptied.name in (finding(cluster, data.name) or {"message": ""})["message"], "the others stay")
     remove(emptied.config.storage.volumes_folder / data.id)
     cluster.poll(lambda: not finding(cluster, data.name), "the warning ends with the folder")
+
+
+def test_backups_of_the_data_that_a_volume_gave_up_do_not_stand_for_the_adopted_ones(cluster: Cluster) -> None:
+    data = deploy_notes(cluster)
+    remove_and_join(cluster, host := data.home)
+    add_target(cluster)
+    cluster.deploy(compose("notes", {"data": {"x-fairway": {"backup": {"to": "offsite", "schedule": "0 3 1 1 *"}}}}))
+    cluster.fairway("volume", "backup", data.name)
+    cluster.poll(lambda: finding(cluster, data.name), "doctor names the data")
+    cluster.fairway("scale", "notes/s=0")
+    cluster.fairway("volume", "adopt", data.name, host.name)
+    assert "has not been backed up" in cluster.fairway("volume", "why", data.name).stdout
+    assert "has adopted other data" in cluster.fairway("volume", "restore", data.name, "--replace", ok=False).stderr
+    cluster.poll(lambda: data.volume.backup_status.HasField("good"), "they are backed up", 330, every_s=10)
+    assert "For the earlier data" in cluster.fairway("volume", "restore", data.name, "--replace").stderr
 
 
 def test_data_that_make_way_for_a_move_are_still_named(cluster: Cluster) -> None:

@@ -24,6 +24,7 @@ class Stored:
 
     passwords: list[str] = field(default_factory=list)
     snapshots: dict[str, tuple[BackupSnapshot, dict[str, bytes]]] = field(default_factory=dict)
+    name: bytes = b"repository"  # that its id is made of
     made: int = 0
     prunes: int = 0
     failure: str = ""
@@ -68,8 +69,7 @@ class FakeRepository:
         await trio.lowlevel.checkpoint()
 
     async def identify(self) -> str:
-        await self._open()
-        return _id(b"repository")
+        return _id((await self._open()).name)
 
     async def initialise(self) -> None:
         if self._stored.passwords or self._stored.failure:
