@@ -31,6 +31,7 @@ ANSWER_S_MAX = 180.0  # for what reads or writes only a few small files
 PROBE_S_MAX = 60.0  # for reading one
 RETRY_S_MAX = 15.0  # of a probe that has failed once; since 0.17, restic itself would retry for 15 minutes
 PROBE_INTERVAL_S, PROBE_FAILURES_MAX = 60.0, 2  # while a transfer makes no progress
+CHECK_GRACE_S = 3.0  # for a check to end by itself after its first complaint
 FOLDER_S_MAX = 30.0
 STALL_S_MAX = 1800.0
 ANSWER_BYTES_MAX = 256 << 20
@@ -247,7 +248,17 @@ class Repository:
     async def check(self, share: str = "") -> None:
         """Its structure, and a share of the data: "5%", or "3/100" for the third of a hundred parts. Backups may
         run meanwhile; a prune makes it fail."""
-        await self._maintain("check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share))
+        arguments, outcome = ["check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share)], Outcome()
+
+        async def stop_at_missing_packs() -> None:
+            """restic names them first. Before 0.17, it then retries for about a minute for each folder in them."""
+            await outcome.complained.wait()
+            await trio.sleep(CHECK_GRACE_S)
+            named = {each for each in outcome.ids if outcome.first.startswith(f"pack {each}")}
+            if named and not named & await self.packs():
+                raise Outcome(said=[outcome.first], ids=outcome.ids).failure(self._access)
+
+        await _watched(stop_at_missing_packs, lambda: self._maintain(*arguments, outcome=outcome))
 
     async def packs(self) -> set[str]:
         """The ids of the files that hold its data."""
@@ -302,8 +313,8 @@ class Repository:
         found = re.search(rb"(\d+)\.(\d+)", await self._answer("version"))
         return (int(found[1]), int(found[2])) if found else (0, 0)
 
-    async def _maintain(self, *arguments: str) -> None:
-        if (outcome := await self._transfer(arguments, ignore, lambda: None)).code:
+    async def _maintain(self, *arguments: str, outcome: Outcome | None = None) -> None:
+        if (outcome := await self._transfer(arguments, ignore, lambda: None, outcome=outcome)).code:
             raise outcome.failure(self._access, with_first=True)
 
     async def _transfer(

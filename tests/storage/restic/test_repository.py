@@ -137,6 +137,20 @@ def test_everything_about_files_is_kept(real: Repository, data: Path, tmp_path: 
     assert back_up(real, data).added_bytes < 10_000
 
 
+def test_a_check_does_not_wait_for_each_folder_of_a_lost_pack(real: Repository, data: Path, tmp_path: Path) -> None:
+    """restic 0.14 would take longer than a test may."""
+    for number in range(500):
+        (data / f"folder-{number}" / str(number)).mkdir(parents=True)
+    back_up(real, data)
+    packs = [*tmp_path.glob("repo/data/*/*")]
+    (data / "later").touch()
+    back_up(real, data)
+    for each in packs:
+        each.unlink()
+    with pytest.raises(ResticFailure, match=r"pack \w+: does not exist"):
+        trio.run(real.check)
+
+
 def test_a_restore_from_a_damaged_repository_fails(real: Repository, data: Path, tmp_path: Path) -> None:
     (data / "large").write_bytes(os.urandom(1 << 20))
     made = back_up(real, data)
