@@ -181,6 +181,9 @@ class History:
             for command in re.findall(r"`fairway (backup rm [^`]*)`", done.stdout):
                 removed = tuple(cluster.fairway(*shlex.split(command)).stdout.split())
                 self._listed = {key: each for key, each in self._listed.items() if not key.startswith(removed)}
+            for command in re.findall(r"`fairway (volume backup \S+ --accept-size)`", done.stdout):  # after a mishap
+                cluster.fairway(*shlex.split(command))
+                self._settle()
         raise AssertionError(done.stdout)
 
     def _recover(self, *options: str) -> Cluster:
