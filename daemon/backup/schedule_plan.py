@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 SUFFIX = ".fairway-backup"
+SKEW_MS_MAX = 60_000  # between voters that share a folder
 _NAME = re.compile(r"(?P<cluster>.+)-(?P<moment>\d{8}T\d{6})Z-r(?P<revision>\d+)" + re.escape(SUFFIX))
 _MOMENT = "%Y%m%dT%H%M%S"
 
@@ -31,9 +32,10 @@ def file_name(cluster_name: str, now_unix_ms: int, revision: int) -> str:
 def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int, keep: int) -> Step:
     """`names`: files of the folder; what is not a backup of this cluster by its name is never touched.
 
-    A clock that went back does not stop backups: one that seems to come from the future counts as made now.
+    A clock that went back does not stop backups: those from the future are neither counted nor removed.
     """
     made = sorted((moment, name) for name in names if (moment := _made_unix_ms(name, cluster_name)) is not None)
+    made = [each for each in made if each[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
     remove = tuple(name for _, name in made[: max(len(made) - keep, 0)])
     if not made:
         return Step(True, 0, remove)

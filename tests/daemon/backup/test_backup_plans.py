@@ -47,9 +47,10 @@ def test_a_schedule_keeps_the_newest_and_touches_nothing_else() -> None:
     assert later.wait_ms == DAY_MS * 3 // 4
 
 
-def test_a_clock_that_went_back_waits_one_period_at_most() -> None:
-    step = plan_schedule(names(-100), "prod", NOON, DAY_MS, keep=2)
-    assert (step.due, step.wait_ms) == (False, DAY_MS)
+def test_a_backup_from_the_future_neither_stops_nor_displaces_others() -> None:
+    assert plan_schedule(names(-100), "prod", NOON, DAY_MS, keep=1).due
+    step = plan_schedule(names(-100, 0), "prod", NOON, DAY_MS, keep=1)
+    assert not step.remove and (step.due, step.wait_ms) == (False, DAY_MS)
 
 
 @pytest.mark.parametrize(
