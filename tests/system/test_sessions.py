@@ -8,6 +8,7 @@ import random
 import shlex
 import signal
 import socket
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -224,7 +225,7 @@ def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_p
         for host, once in zip(cluster.lab.hosts(), before, strict=True):
             cluster.wait(
                 lambda host=host, once=once: is_within(held(cluster, host), once),  # type: ignore[misc]
-                f"{host} holds no more than before: {once}",
+                f"{host} holds no more than before",
             )
 
 
@@ -266,28 +267,26 @@ def test_exec_and_forwarded_ports_go_on_while_the_leadership_moves(cluster: Clus
     cluster.make_whole()
 
 
-def held(cluster: Cluster, host: str) -> dict[str, int]:
-    """What fairwayd of a host holds: descriptors but those of logs, threads but those that wait for any work, and what
-    it has made."""
+def held(cluster: Cluster, host: str) -> Counter[str]:
+    """Counts what fairwayd holds on a host: descriptors except those of logs, threads except the idle ones of pools,
+    and the files of its sessions."""
     process = Path(f"/proc/{cluster.lab.process_ids(host)['fairwayd']}")
-    descriptors = threads = 0
+    found: Counter[str] = Counter()
     for descriptor in (process / "fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
-            descriptors += not str(descriptor.readlink()).startswith("/var/log/fairway/")
+            found["descriptors"] += not str(descriptor.readlink()).startswith("/var/log/fairway/")
     for thread in (process / "task").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            threads += not (thread / "comm").read_text().startswith(POOLS)
-    made = "ls /run/fairway/containers/exec /run/fairway/containers/io /run/fairway-runc/*; true"
-    return {
-        "descriptors": descriptors,
-        "threads": threads,
-        "files": len(cluster.lab.run_in(host, ["sh", "-c", made], check=False).stdout.split()),
-    }
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if not (name := (thread / "comm").read_text().strip()).startswith(POOLS):
+                found[f"thread {name}"] += 1
+    made = "ls -d /run/fairway/containers/exec/* /run/fairway/containers/io/* /run/fairway-runc/*/*; true"
+    found.update(f"file {name}" for name in cluster.lab.run_in(host, ["sh", "-c", made], check=False).stdout.split())
+    return found
 
 
-def is_within(now: dict[str, int], before: dict[str, int]) -> bool:
-    if any(now[kind] > count for kind, count in before.items()):
-        raise Failed(f"it holds {now}")
+def is_within(now: Counter[str], before: Counter[str]) -> bool:
+    if more := now - before:
+        raise Failed(f"it also holds {dict(more)}")
     return True
 
 

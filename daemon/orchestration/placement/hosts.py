@@ -6,13 +6,11 @@ this file, so it is imported where a plan is made: hosts that do not lead never 
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import chain
 from typing import Any, TypeVar
 
-os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # read as NumPy is loaded: it would start threads for nothing
 import numpy as np
 from numpy.typing import NDArray
 
