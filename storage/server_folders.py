@@ -18,7 +18,7 @@ from spec.volumes.backups import literal_pattern
 from storage.beneath import opened_folder, opened_top
 
 DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # that are searched; the last of one folder
-TABLESPACES_MAX = 100
+TABLESPACES_MAX = 100  # the files of further ones are copied beside the dump
 _POSTGRES = "PG_VERSION"
 _MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
 _POSTGRES_DATA = ("base", "global", "log", "postmaster.pid", "postmaster.opts", "current_logfiles", "standby.signal")

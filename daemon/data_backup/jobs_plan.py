@@ -18,7 +18,7 @@ from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
-from proto.objects_pb2 import Mount, Service, Task, Volume
+from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 from raft.store import Store
@@ -33,7 +33,10 @@ LOAD_BYTES_PER_MS = 1000  # that a load is given time for, since it may build in
 
 
 def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
-    spec = spec_for(service, volume)
+    return _mounts_in(store, service, spec_for(service, volume), volume)
+
+
+def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume) -> list[Mount]:
     found = (
         (each, volume_of(store, service.meta.tenant, service.app, spec, each.source)) for each in named_mounts(spec)
     )
@@ -116,7 +119,7 @@ def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
     """Tasks that mount the restored path, or one below it, still have what was there before."""
     for task in filter(alive, _tasks_of(draft, volume)):
         service = draft.store.get(Service, task.service_id)
-        mounts = mounts_of(draft.store, service, volume) if service is not None else []
+        mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
         if any(PurePosixPath(each.subpath).is_relative_to(path) for each in mounts):
             stop_and_follow(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
 

@@ -186,6 +186,36 @@ def test_a_task_that_mounts_the_restored_path_is_restarted(one: Cluster, path: s
     assert (one.serving("db/s")[0].meta.id != task.meta.id) == restarts
 
 
+def test_a_task_of_an_earlier_version_is_restarted_for_the_path_that_it_mounts(one: Cluster) -> None:
+    add_target(one), deployed(one)
+    write(one, old__a="a", new__a="a")
+    one.fairway("volume", "backup", "db/data")
+    app = json.loads(compose("db", {"data": {}}))
+    service = app["services"]["s"]
+    service["volumes"] = [
+        mount := {"type": "volume", "source": "data", "target": "/data", "volume": {"subpath": "old"}}
+    ]
+    service["deploy"] = {"replicas": 2}
+    one.deploy(json.dumps(app))
+    before = {task.meta.id for task in one.serving("db/s")}
+    mount["volume"] = {"subpath": "new"}
+    service["deploy"]["update_config"] = {"parallelism": 1, "delay": "1h"}
+    one.deploy(json.dumps(app), "--detach")
+    one.sleep(60)
+    (earlier,) = before & {task.meta.id for task in one.serving("db/s")}
+    one.fairway(*RESTORE, "--path", "old")
+    one.sleep(20)
+    assert earlier not in {task.meta.id for task in one.serving("db/s")}
+
+
+def test_a_job_with_a_dump_of_its_own_gets_a_warning(one: Cluster) -> None:
+    app = json.loads(compose("db", {"data": {}}))
+    app["services"]["s"] |= {"x-fairway": {"backup": {"dump": ["true"], "load": ["true"]}}}
+    app["services"]["s"]["deploy"] = {"mode": "replicated-job"}
+    one.load_image()
+    assert "a dump needs a running task" in one.deploy(json.dumps(app), "--detach").stderr
+
+
 @pytest.mark.parametrize(
     ("keys", "cause"),
     [({"volumes": ["data:/data:ro"]}, "read-only"), ({"deploy": {"mode": "replicated-job"}}, "is a job")],
