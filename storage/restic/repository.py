@@ -72,10 +72,14 @@ class Repository:
         async def give_up() -> None:
             await outcome.complained.wait()
             await trio.sleep(RETRY_S_MAX)
-            raise outcome.failure(self._access)
+            retrying.cancel()
 
-        config = await _watched(give_up, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome))
-        return str(config["id"])
+        with trio.CancelScope() as retrying:
+            config = await _watched(
+                give_up, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome)
+            )
+            return str(config["id"])
+        raise outcome.failure(self._access)  # restic has ended, so the outcome has the log of ssh
 
     async def initialise(self) -> None:
         """restic refuses where there is one."""
@@ -250,15 +254,18 @@ class Repository:
         run meanwhile; a prune makes it fail."""
         arguments, outcome = ["check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share)], Outcome()
 
-        async def stop_at_missing_packs() -> None:
-            """restic names them first. Before 0.17, it then retries for about a minute for each folder in them."""
+        async def stop_at_lost_packs() -> None:
+            """Before 0.17, restic retries for about a minute for each folder in a missing or truncated pack. Those
+            versions list such packs first, and only as text, so the repository has to confirm the damage."""
             await outcome.complained.wait()
             await trio.sleep(CHECK_GRACE_S)
-            named = {each for each in outcome.ids if outcome.first.startswith(f"pack {each}")}
-            if named and not named & await self.packs():
+            pack_id = next((each for each in outcome.ids if outcome.first.startswith(f"pack {each}:")), "")
+            if not pack_id or await self._version() >= _REPAIR_SINCE:
+                return
+            if pack_id not in await self.packs() or await self._is_corrupt(pack_id):
                 raise Outcome(said=[outcome.first], ids=outcome.ids).failure(self._access)
 
-        await _watched(stop_at_missing_packs, lambda: self._maintain(*arguments, outcome=outcome))
+        await _watched(stop_at_lost_packs, lambda: self._maintain(*arguments, outcome=outcome))
 
     async def packs(self) -> set[str]:
         """The ids of the files that hold its data."""

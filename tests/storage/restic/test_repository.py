@@ -137,7 +137,10 @@ def test_everything_about_files_is_kept(real: Repository, data: Path, tmp_path: 
     assert back_up(real, data).added_bytes < 10_000
 
 
-def test_a_check_does_not_wait_for_each_folder_of_a_lost_pack(real: Repository, data: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("cause", ["does not exist", "unexpected file size"])
+def test_a_check_does_not_wait_for_each_folder_of_a_lost_pack(
+    real: Repository, data: Path, tmp_path: Path, cause: str
+) -> None:
     """restic 0.14 would take longer than a test may."""
     for number in range(500):
         (data / f"folder-{number}" / str(number)).mkdir(parents=True)
@@ -146,8 +149,11 @@ def test_a_check_does_not_wait_for_each_folder_of_a_lost_pack(real: Repository, 
     (data / "later").touch()
     back_up(real, data)
     for each in packs:
-        each.unlink()
-    with pytest.raises(ResticFailure, match=r"pack \w+: does not exist"):
+        if cause == "does not exist":
+            each.unlink()
+        else:
+            os.truncate(each, 10)
+    with pytest.raises(ResticFailure, match=rf"pack \w+: {cause}"):
         trio.run(real.check)
 
 
