@@ -98,7 +98,8 @@ class ScheduledBackups:
     def _listed(self) -> list[str]:
         durable.make_folder(self._folder, 0o700)
         names = [path.name for path in self._folder.iterdir() if path.is_file()]
-        self.newest_unix_ms = newest_unix_ms(names, self._identity.membership.cluster_name)
+        cluster_name = self._identity.membership.cluster_name
+        self.newest_unix_ms = newest_unix_ms(names, cluster_name, self._now_unix_ms(), self._config.every_ms)
         return names
 
     async def _write(self, cluster_name: str) -> None:

@@ -34,8 +34,7 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
 
     A clock that went back does not stop backups: those from the future are neither counted nor removed.
     """
-    made = sorted((moment, name) for name in names if (moment := _made_unix_ms(name, cluster_name)) is not None)
-    made = [each for each in made if each[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
+    made = _counted(names, cluster_name, now_unix_ms, every_ms)
     remove = tuple(name for _, name in made[: max(len(made) - keep, 0)])
     if not made:
         return Step(True, 0, remove)
@@ -43,9 +42,15 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
     return Step(age_ms >= every_ms, max(every_ms - age_ms, 0), remove)
 
 
-def newest_unix_ms(names: Iterable[str], cluster_name: str) -> int:
-    """0: none of them is a backup of this cluster."""
-    return max((_made_unix_ms(name, cluster_name) or 0 for name in names), default=0)
+def newest_unix_ms(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> int:
+    """Returns the time of the newest backup that the schedule counts, or 0 if there is none."""
+    return max((unix_ms for unix_ms, _ in _counted(names, cluster_name, now_unix_ms, every_ms)), default=0)
+
+
+def _counted(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> list[tuple[int, str]]:
+    """Returns the time and name of each backup of this cluster that is not from the future, oldest first."""
+    made = sorted((unix_ms, name) for name in names if (unix_ms := _made_unix_ms(name, cluster_name)) is not None)
+    return [each for each in made if each[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
 
 
 def _made_unix_ms(name: str, cluster_name: str) -> int | None:

@@ -9,7 +9,7 @@ import pytest
 
 from daemon.backup.disaster_plan import recover_plan, require_best_survivor
 from daemon.backup.restore import restored
-from daemon.backup.schedule_plan import file_name, plan_schedule
+from daemon.backup.schedule_plan import file_name, newest_unix_ms, plan_schedule
 from daemon.config.file import load
 from daemon.config.sections import ConfigError
 from daemon.doctor.raft_status_plan import if_lost, raft_status
@@ -51,6 +51,7 @@ def test_a_backup_from_the_future_neither_stops_nor_displaces_others() -> None:
     assert plan_schedule(names(-100), "prod", NOON, DAY_MS, keep=1).due
     step = plan_schedule(names(-100, 0), "prod", NOON, DAY_MS, keep=1)
     assert not step.remove and (step.due, step.wait_ms) == (False, DAY_MS)
+    assert newest_unix_ms(names(-100, 0), "prod", NOON, DAY_MS) == NOON
 
 
 @pytest.mark.parametrize(
