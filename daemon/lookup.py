@@ -67,6 +67,8 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
 
 def find_service(store: Store, target: str) -> objects.Service:
     """The one service that `target` names."""
+    if not target:
+        raise Refused("the name of the service is empty; `fairway service ls` lists the services", Kind.NOT_FOUND)
     found = find_services(store, target)
     _require_one_tenant(target, found)
     if len(found) > 1:

@@ -116,3 +116,14 @@ def test_context_reaches_the_cluster_through_another_host_after_a_power_cut(clus
     cluster["host-1"].cut_power()
     cluster.sleep(5)
     assert "down" in cluster.fairway("--context", "work", "node", "ls", host=laptop).stdout
+
+
+def test_a_signal_for_too_many_tasks_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("daemon.api.control.task_access.TASKS_SIGNALLED_MAX", 1)
+    cluster.deploy(WEB + "    deploy: {replicas: 2}\n")
+    assert "at most 1;" in cluster.fairway("signal", "web", "--signal", "CONT", ok=False).stderr
+
+
+def test_an_empty_name_does_not_mean_the_only_service(cluster: Cluster) -> None:
+    cluster.deploy(WEB)
+    assert "is empty" in cluster.fairway("restart", "", ok=False).stderr

@@ -63,7 +63,13 @@ class ControlTaskAccess:
         running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
         if not running:
             lookup.running_task(store, request.target)  # says why not
-        await call.audit(*running[:TASKS_SIGNALLED_MAX])
+        if len(running) > TASKS_SIGNALLED_MAX:
+            raise Refused(
+                f"{request.target} has {len(running)} running tasks, and one call signals at most "
+                f"{TASKS_SIGNALLED_MAX}; name single tasks, as SERVICE.SLOT",
+                Kind.EXHAUSTED,
+            )
+        await call.audit(*running)
         reply = control.SignalTasksReply()
         failures: list[str] = []
 
@@ -76,7 +82,7 @@ class ControlTaskAccess:
             except Exception as error:
                 failures.append(f"{name}: {_words(error)}")
 
-        await ask_each(running[:TASKS_SIGNALLED_MAX], signal)
+        await ask_each(running, signal)
         if failures:
             got = f"; {len(reply.tasks)} others got it" if reply.tasks else ""
             raise Refused("; ".join(sorted(failures)[:10]) + got, Kind.NOT_POSSIBLE)
