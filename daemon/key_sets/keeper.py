@@ -12,14 +12,16 @@ from urllib.parse import urlsplit
 
 import trio
 
+from daemon import http_client
 from daemon.config.settings import proxy_settings
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.file_sealing import content_of
 from daemon.ingress import auth_plan as plan
 from daemon.leader.loops import Loop, changes_to
+from daemon.outgoing import AddressRefused, Guard
+from daemon.state import address_guards
 from daemon.state.tenants import isolated_tenant
-from daemon.webhooks import http, reaching
 from net.proxy import validation
 from net.proxy.model import DesiredProxy, ProxySettings
 from proto import objects_pb2 as objects
@@ -73,7 +75,9 @@ class KeySetKeeper:
         context, key, keys = self._context, source[0], None
         before = context.store.table(KeySet).unique("name", key) or KeySet()
         try:
-            fetched = await fetch_keys(auth.url, self._ca_pem(auth), partial(guard, context.store, key[0], auth.url))
+            use_proxy = isolated_tenant(context.store, key[0]) is None  # a proxy evades a tenant's guard
+            check = partial(guard, context.store, key[0], auth.url)
+            fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
             if fetched not in ("", before.keys):
                 await trio.to_thread.run_sync(
                     check_with_envoy, fetched, proxy_settings(context.config), limiter=_validating
@@ -106,18 +110,30 @@ class KeySetKeeper:
 def guard(store: Store, tenant: str, url: str, address: str) -> str:
     """As for webhooks. Raises OSError."""
     if isolated_tenant(store, tenant) is None:
-        return reaching.refusal(store, url, address)
-    return reaching.confined_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
+        return address_guards.refusal(store, url, address)
+    return address_guards.confined_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
 
 
-async def fetch_keys(url: str, ca_pem: str, refused: reaching.Guard) -> str:
+async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:
     """Those that the proxy can use; empty where the server has none. Raises Refused, which quotes no answer."""
-    options = http.Options({"accept": "application/json"}, ca_pem, "GET", ANSWER_BYTES_MAX, ANSWER_S_MAX, "auth.jwt.ca")
-    answer = await http.post(url, b"", b"", refused, options)
-    if answer.problem:
-        raise Refused(answer.problem)
+    request = http_client.Request(
+        url=url,
+        headers={"accept": "application/json"},
+        ca_pem=ca_pem,
+        ca_option="auth.jwt.ca",
+        guard=refused,
+        use_proxy=use_proxy,
+        response_bytes_max=ANSWER_BYTES_MAX,
+        response_s_max=ANSWER_S_MAX,
+    )
     try:
-        return await trio.to_thread.run_sync(_usable, answer.said)
+        response = await http_client.send(request)
+    except (http_client.BadUrl, AddressRefused, http_client.NoResponse) as error:
+        raise Refused(str(error)) from None
+    if response.problem:
+        raise Refused(response.problem)
+    try:
+        return await trio.to_thread.run_sync(_usable, response.body.decode(errors="replace"))
     except ValueError as error:
         raise Refused(f"the answer of {urlsplit(url).hostname} is of no use: {error}") from None
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import functools
-import importlib
-import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from urllib.parse import urlencode
 
 import trio
+
+from daemon import http_client
 
 REQUEST_S_MAX = 5.0
 BODY_BYTES_MAX = 512 << 10
@@ -29,40 +29,27 @@ class Web:
 
     async def send(self, request: Request) -> tuple[int, bytes]:
         """Status and body. Raises OSError."""
-        trust = await trio.to_thread.run_sync(_trust, request.ca_pem)
-        import httpx
-
-        from runtime.registry.connection_errors import reason
-
-        headers = {"Accept": "application/json", "Accept-Encoding": "identity", "User-Agent": "fairway"}
+        headers = {"accept": "application/json"}
         if request.authorization:
-            headers["Authorization"] = request.authorization
-        method, body = "GET" if request.form is None else "POST", bytearray()
+            headers["authorization"] = request.authorization
+        if request.form is not None:
+            headers["content-type"] = "application/x-www-form-urlencoded"
+        outgoing = http_client.Request(
+            url=request.url,
+            method="GET" if request.form is None else "POST",
+            headers=headers,
+            body=urlencode(request.form or {}).encode(),
+            ca_pem=request.ca_pem,
+            use_proxy=True,
+            response_bytes_max=BODY_BYTES_MAX,
+        )
         try:
-            with trio.move_on_after(REQUEST_S_MAX) as scope:
-                async with (
-                    httpx.AsyncClient(verify=trust, timeout=None) as client,  # noqa: S113
-                    client.stream(method, request.url, data=request.form, headers=headers) as response,
-                ):
-                    async for chunk in response.aiter_raw():
-                        body += chunk
-                        if len(body) > BODY_BYTES_MAX:
-                            scope.cancel()  # unlike a break, it closes httpx's nested generators
-        except (httpx.HTTPError, httpx.InvalidURL, ValueError, ImportError) as error:  # the last two: a bad proxy URL
-            raise OSError(reason(error)) from error
-        if len(body) > BODY_BYTES_MAX:
-            raise OSError(f"the answer is larger than {BODY_BYTES_MAX >> 10} KiB")
-        if scope.cancelled_caught:
-            raise OSError(f"no answer within {REQUEST_S_MAX:.0f} s")
-        return response.status_code, bytes(body)
-
-
-@functools.lru_cache(maxsize=8)
-def _trust(ca_pem: str) -> ssl.SSLContext:
-    """Blocking, and so is the first import of httpx."""
-    importlib.import_module("httpx")
-    if ca_pem:
-        return ssl.create_default_context(cadata=ca_pem)
-    context = ssl.create_default_context()
-    context.load_verify_locations(importlib.import_module("certifi").where())
-    return context
+            with trio.fail_after(REQUEST_S_MAX):
+                response = await http_client.send(outgoing)
+        except trio.TooSlowError:
+            raise OSError(f"no answer within {REQUEST_S_MAX:.0f} s") from None
+        except (http_client.BadUrl, http_client.NoResponse) as error:
+            raise OSError(error.reason if isinstance(error, http_client.NoResponse) else str(error)) from error
+        if not response.complete:
+            raise OSError(f"the answer broke off, or is larger than {BODY_BYTES_MAX >> 10} KiB")
+        return response.status, response.body

@@ -10,10 +10,10 @@ from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.leader.loops import Loop, changes_to
 from daemon.webhooks.alerts_plan import due, plan_notices, plan_taken
+from daemon.webhooks.answer import Answer
 from daemon.webhooks.delivery import deliver, for_each, note
 from daemon.webhooks.formats import ALERTMANAGER_REPEAT_S
 from daemon.webhooks.message import Message
-from daemon.webhooks.reaching import Answer
 from proto.process import clock
 from proto.webhooks_pb2 import Notice, Webhook
 from spec.webhooks import gets_alerts

@@ -17,11 +17,13 @@ from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field
 from daemon.leader.loops import Loop, changes_to
+from daemon.outgoing import Guard, is_public
+from daemon.state.address_guards import confined_refusal, refusal
 from daemon.state.rehearsal import is_rehearsal
 from daemon.webhooks import http
+from daemon.webhooks.answer import Answer
 from daemon.webhooks.formats import Envelope, mail_text, request_for
 from daemon.webhooks.message import Message, one_line
-from daemon.webhooks.reaching import Answer, Guard, confined_refusal, is_public, refusal
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.webhooks_pb2 import Webhook
@@ -78,7 +80,8 @@ async def _request(message: Message, envelope: Envelope, secret: bytes, login: s
         return Answer(f"the template cannot be filled in: {error}")
     headers = {**request.headers, **({"authorization": f"Basic {login}"} if login else {}), **envelope.headers}
     method = "GET" if webhook.type == Webhook.TYPE_HEARTBEAT else "POST"
-    return await http.post(request.url, request.body, secret, guard, http.Options(headers, webhook.ca_pem, method))
+    options = http.Options(headers, webhook.ca_pem, method, use_proxy=not webhook.confined)  # a proxy evades the guard
+    return await http.post(request.url, request.body, secret, guard, options)
 
 
 async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Guard) -> Answer:

@@ -8,9 +8,9 @@ from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.leader.loops import Loop
 from daemon.webhooks.alerts_plan import why_no_heartbeat
+from daemon.webhooks.answer import Answer
 from daemon.webhooks.delivery import deliver, for_each, note
 from daemon.webhooks.message import Message
-from daemon.webhooks.reaching import Answer
 from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 

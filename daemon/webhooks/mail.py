@@ -17,7 +17,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from daemon.webhooks.reaching import CONNECT_S_MAX, AddressRefused, Answer, Guard, addresses_of, trust, unreachable
+from daemon.outgoing import CONNECT_S_MAX, AddressRefused, Guard, addresses_of, describe_failure, trust
+from daemon.webhooks.answer import Answer
 from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
 
 TRY_S_MAX = 45.0  # servers delay their greeting, and scan a message before they take it
@@ -76,7 +77,7 @@ async def send(server: Server, mail: Mail, refused: Guard) -> Answer:
     except (trio.TooSlowError, TimeoutError):
         return Answer(f"{host} does not answer within {TRY_S_MAX:.0f} s", again=True)
     except (OSError, UnicodeError) as error:
-        return unreachable(host, error)
+        return Answer(describe_failure(host, error), again=True)
 
 
 async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketType:

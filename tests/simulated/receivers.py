@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from daemon.webhooks.reaching import Answer
+from daemon.webhooks.answer import Answer
 
 
 class Receivers:

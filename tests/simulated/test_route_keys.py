@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
 from joserfc import jwk
 
+from daemon import http_client
 from daemon.ingress import auth_plan, validating
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.key_sets import keeper
-from daemon.webhooks import http, reaching
-from daemon.webhooks.reaching import Answer, Guard
+from daemon.state import address_guards
 from net.proxy import validation
 from net.proxy.model import DesiredProxy
 from proto.key_sets_pb2 import KeySet
@@ -38,12 +37,12 @@ class World:
         self.keys = [jwk.ECKey.generate_key("P-256", {"kid": kid}).as_dict(private=False) for kid in ("old", "new")]
         self.planned: dict[ProxyAgent, str] = {}
 
-    async def post(self, url: str, body: bytes, secret: bytes, refused: Guard, *_: Any) -> Answer:
-        if problem := refused(self.address) or ("it is down" if self.down else ""):
-            return Answer(problem)
+    async def send(self, request: http_client.Request) -> http_client.Response:
+        if problem := request.guard(self.address) or ("it is down" if self.down else ""):
+            raise http_client.NoResponse(problem, problem)
         self.fetches += 1
         self.keys.reverse()
-        return Answer(said=json.dumps({"keys": self.keys}))
+        return http_client.Response(200, json.dumps({"keys": self.keys}).encode())
 
     def on_hosts(self) -> set[tuple[str, ...]]:
         return {tuple(kid for kid in ("old", "new") if f'"{kid}"' in each) for each in self.planned.values()}
@@ -56,9 +55,9 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     async def apply(agent: ProxyAgent, desired: DesiredProxy | None, retry: bool) -> None:
         made.planned[agent] = "".join(desired.key_sets.values()) if desired is not None else ""
 
-    monkeypatch.setattr(http, "post", made.post)
+    monkeypatch.setattr(http_client, "send", made.send)
     monkeypatch.setattr(ProxyAgent, "_apply", apply)
-    monkeypatch.setattr(reaching, "reaches_this_host", lambda address: address == "127.0.0.1")
+    monkeypatch.setattr(address_guards, "reaches_this_host", lambda address: address == "127.0.0.1")
     monkeypatch.setattr(validation, "refusal", lambda *_: "")
     monkeypatch.setattr(validating, "refusal", lambda *_: "")
     monkeypatch.setattr(auth_plan, "STALE_MS_MAX", 60_000)

@@ -18,13 +18,13 @@ from daemon.api.inspecting import inspect
 from daemon.errors import Refused
 from daemon.observe.event_log import EventLog
 from daemon.observe.events_plan import events_of
+from daemon.state import address_guards
 from daemon.state.webhooks import confined_problem
-from daemon.webhooks import reaching
+from daemon.webhooks.answer import Answer
 from daemon.webhooks.events import WebhookSender, wants
 from daemon.webhooks.formats import Envelope, request_for
 from daemon.webhooks.http import post
 from daemon.webhooks.message import Message
-from daemon.webhooks.reaching import Answer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -124,7 +124,7 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
     allow(model, kind="KIND_LOG_RECEIVER", limit=True)
 
     def sent() -> str:
-        refused = partial(reaching.refusal, model.store, receiver.url)
+        refused = partial(address_guards.refusal, model.store, receiver.url)
         return trio.run(post, receiver.url, b"{}", b"", refused).problem
 
     assert not sent()
@@ -139,7 +139,7 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
 
 def test_a_tenants_webhook_reaches_nothing_of_the_cluster(receiver: Receiver) -> None:
     model = ClusterModel(1)
-    answer = trio.run(post, receiver.url, b"{}", b"", partial(reaching.confined_refusal, model.store))
+    answer = trio.run(post, receiver.url, b"{}", b"", partial(address_guards.confined_refusal, model.store))
     assert "an address of the cluster itself" in answer.problem and not receiver.got
     (node,), (cluster,) = model.store.table(objects.Node), model.store.table(objects.Cluster)
     task, service = (pool.partition("/")[0] for pool in (cluster.network.host_pool, cluster.network.vip_pool))

@@ -9,9 +9,9 @@ import trio
 
 from daemon.api.control.objects import ControlObjects
 from daemon.webhooks.alerts_plan import due, plan_notices, plan_taken
+from daemon.webhooks.answer import Answer
 from daemon.webhooks.delivery import deliver
 from daemon.webhooks.message import Message
-from daemon.webhooks.reaching import Answer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 import trio
 
+from daemon.http_client import STATUS_S_MAX
 from daemon.state.webhooks import TENANT_WEBHOOKS_MAX
 from daemon.webhooks import http
-from daemon.webhooks.reaching import Answer
+from daemon.webhooks.answer import Answer
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.audit.records import records
 from tests.simulated.world.cluster import Cluster
@@ -26,7 +27,7 @@ class Receivers:
 
     async def post(self, url: str, body: bytes, *_: Any) -> Answer:
         name = url.removeprefix("https://").removesuffix(".invalid")
-        await trio.sleep(http.TRY_S_MAX if name == "silent" else 0.01)
+        await trio.sleep(STATUS_S_MAX if name == "silent" else 0.01)
         if name in (*self.down, "silent"):
             return Answer(f"{name} answers with status 400", again=name == "silent")
         self.bodies[name].append(json.loads(body))

@@ -1,0 +1,60 @@
+"""Prepares connections to servers outside the cluster: resolves and checks their addresses, and sets up TLS."""
+
+from __future__ import annotations
+
+import functools
+import ipaddress
+import socket
+import ssl
+from collections.abc import Callable
+
+import certifi
+import trio
+
+ADDRESSES_MAX = 3  # of one name that are tried
+CONNECT_S_MAX = 3.0  # for each but the last
+Guard = Callable[[str], str]  # why an address gets nothing, or ""
+
+
+class AddressRefused(Exception):
+    """A `Guard` has refused the address."""
+
+
+async def addresses_of(host: str, port: int, refused: Guard) -> list[str]:
+    """Those to try, in order. Connect to these, since the name may stand for another one a moment later.
+
+    Raises AddressRefused, OSError."""
+    # Not one of the daemon's shared threads, which name servers that never answer would use up.
+    resolve = functools.partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
+    found = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+    first, *others = dict.fromkeys(str(each[4][0]) for each in found)
+    if problem := refused(first):
+        raise AddressRefused(problem)
+    others.sort(key=lambda each: (":" in each) == (":" in first))  # IPv6 may be broken where IPv4 works
+    return [first, *(each for each in others[: ADDRESSES_MAX - 1] if not refused(each))]
+
+
+def is_public(address: str) -> bool:
+    return ipaddress.ip_address(address).is_global
+
+
+@functools.lru_cache(maxsize=32)
+def trust(ca_pem: str) -> ssl.SSLContext:
+    """Only these certificate authorities; without any, those of the host and the well-known ones. Blocking.
+
+    Raises OSError."""
+    if ca_pem:
+        return ssl.create_default_context(cadata=ca_pem.encode("ascii", "ignore").decode())
+    context = ssl.create_default_context()
+    context.load_verify_locations(certifi.where())
+    return context
+
+
+def describe_failure(host: str, error: BaseException, ca_option: str = "--ca") -> str:
+    """Says why a connection failed. `ca_option` is where the user can name a certificate authority."""
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
+        cause = cause.__cause__ or cause.__context__
+    if cause is not None:
+        return f"the certificate of {host} is not trusted (see {ca_option}): {cause.verify_message}"
+    return f"{host} cannot be reached: {str(error) or type(error).__name__}"

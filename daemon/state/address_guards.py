@@ -1,0 +1,26 @@
+"""Decides which addresses the leader may contact for webhooks and JWT keys."""
+
+from __future__ import annotations
+
+from daemon.state import permissions
+from daemon.state.webhooks import INSIDE, confined_problem
+from proto.process.own_addresses import reaches_this_host
+from raft.store import Store
+from spec.webhooks import address_problem, origin_of
+
+
+def refusal(store: Store, url: str, address: str) -> str:
+    """Why nothing is sent to the address that the URL's host resolves to; empty if it may be. Raises OSError."""
+    if problem := address_problem(address):
+        return problem
+    if not permissions.is_strict(store) or not reaches_this_host(address):
+        return ""
+    ask = permissions.Ask(permissions.LOG_RECEIVER, origin_of(url))
+    if permissions.refused([ask], permissions.Asker("", "", ""), "", None, permissions.permissions_of(store)):
+        return f"{address} belongs to the leader; allow it with `fairway allow log-receiver {ask.value}`"
+    return ""
+
+
+def confined_refusal(store: Store, address: str) -> str:
+    """The same for a tenant's webhook. Raises OSError."""
+    return confined_problem(store, address) or (INSIDE.format(address) if reaches_this_host(address) else "")
