@@ -122,7 +122,6 @@ class ClusterHost:
             member,
             identity.node_id,
             config.timing,
-            config.garbage.image_keep_days,
             self._machine.sockets,
             partial(check_seals, identity),
             self._paths.address_of,

@@ -13,9 +13,8 @@ from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
-from daemon.identity.certificates import is_operator_name, load_certificate
+from daemon.identity.certificates import FIRST_OPERATOR, is_operator_name, load_certificate
 from daemon.ids import new_id
-from daemon.joining.initialise import FIRST_OPERATOR
 from daemon.lookup import did_you_mean
 from daemon.state.tenants import isolated_tenants
 from proto import accounts_api_pb2 as api

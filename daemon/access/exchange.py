@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from copy import deepcopy
 
 import trio
@@ -27,6 +27,9 @@ from proto.process import clock
 from proto.rules.metadata import EXPIRED, REVOKED
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+
+# On the leader: checks one kind of proof from a client at this address. Raises Refused.
+Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 
 ATTACH_S_MAX = 60.0  # from the container's making
 GONE = "who ran it has gone"

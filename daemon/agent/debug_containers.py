@@ -14,9 +14,9 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.own_network import host_name
+from daemon.agent.task_failure import TaskFailure
 from daemon.agent.task_files import NAMES, TaskFolders
 from daemon.agent.task_host import LABEL_APP, LABEL_TASK
-from daemon.agent.task_runner import TaskFailure
 from daemon.agent.templates import filled
 from daemon.errors import Kind, Refused
 from daemon.host.facts import memory_bytes

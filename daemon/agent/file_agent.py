@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.cut_off.sealed_copies import SealedCopies
 from daemon.agent.session.connection import Leader
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView
 from daemon.rpc.peers import Peers

@@ -19,7 +19,7 @@ from daemon.agent import project_file_access
 from daemon.agent.image_sources import ImageSources, blob_from, holds
 from daemon.agent.reports import Reports
 from daemon.agent.sources_plan import images_in_turn
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.disk_space import Room
 from daemon.host.view import HostView
 from daemon.rpc.peers import Peers

@@ -13,7 +13,7 @@ from collections.abc import Callable
 import trio
 
 from daemon.agent.image_agent import ImageAgent
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.view import HostView
 from daemon.state.images import SHARED, ImageScope, scope_of
 from daemon.state.tenants import tenant_of

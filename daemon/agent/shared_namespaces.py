@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.view import HostView
 from daemon.state.companions import owner_name, shared_words
 from proto import objects_pb2 as objects

@@ -20,11 +20,12 @@ from daemon.agent.own_network import LOOPBACK, SELF, address_within, host_name, 
 from daemon.agent.permissions import HostGuard
 from daemon.agent.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
 from daemon.agent.shipped_agent import ShippedAgent
+from daemon.agent.task_failure import TaskFailure
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_hooks import TaskHooks
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
-from daemon.agent.task_runner import Readiness, TaskFailure
+from daemon.agent.task_runner import Readiness
 from daemon.agent.task_volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
 from daemon.agent.templates import filled
 from daemon.host.view import HostView

@@ -16,6 +16,7 @@ import trio
 from daemon.agent.cut_off.restarts import Restarts
 from daemon.agent.start_progress import StartProgress
 from daemon.agent.step_plan import ENDED, Container, Observation, Step, next_step
+from daemon.agent.task_failure import TaskFailure
 from daemon.agent.task_volumes import FenceKill
 from daemon.state.disk_use import stop_message
 from daemon.state.tasks import Restart
@@ -35,15 +36,6 @@ KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
 # Not ready any more by their status, and perhaps not withdrawn yet, when a daemon comes back to them.
 MAY_HAVE_CLIENTS = (objects.TASK_STATE_STOPPING, objects.TASK_STATE_LOST)
-
-
-class TaskFailure(Exception):
-    """The task cannot start, for a reason that its user can understand and change."""
-
-    def __init__(self, message: str, exit_code: int = 0) -> None:
-        """`exit_code`: of a program that is not there or cannot be run, as a shell has it; else 0."""
-        super().__init__(message)
-        self.exit_code = exit_code
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import platform
 
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.view import HostView
 from daemon.state.placeholders import filled_task
 from proto import objects_pb2 as objects

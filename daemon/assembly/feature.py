@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from daemon.access.dispatch import Around
-from daemon.joining.join_server import Exchange
+from daemon.access.exchange import Exchange
 from daemon.leader.loops import Loop
 from daemon.observe.metrics import Collector
 

@@ -94,9 +94,10 @@ from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.key_sets.keeper import KeySetKeeper
 from daemon.known_peers import has_voter_role, keep_peers_known
+from daemon.leader.image_age import keep_image_ages
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
-from daemon.maintenance.on_host import HostMaintenance
+from daemon.maintenance.on_host import HostMaintenance, VerifiedParts
 from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.updates import ImageUpdates
@@ -351,7 +352,12 @@ def images(parts: Parts) -> Iterator[Feature]:
         wakes = changes_to("services", "images", "registries", "tenants")
         yield Feature(
             starts=[pulls.offers.run],
-            leader_loops=[Loop("image pulls", 2, WantedPulls(voter, pulls).work, wakes=wakes, settle_s=2)],
+            leader_loops=[
+                Loop("image pulls", 2, WantedPulls(voter, pulls).work, wakes=wakes, settle_s=2),
+                Loop(
+                    "unused images", 0, lambda: keep_image_ages(voter.leading().writer, config.garbage.image_keep_days)
+                ),
+            ],
             control_handlers=[
                 ControlImages(store, parts.images.changed, pulls),
                 ControlRegistries(pulls),
@@ -391,7 +397,16 @@ def routes(parts: Parts) -> Iterator[Feature]:
 
 def maintenance(parts: Parts) -> Iterator[Feature]:
     packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder)
-    steps = HostMaintenance(parts.machine.programs(), parts.subject, parts.reports, packages)
+    verified = VerifiedParts(
+        parts.identity.node_id,
+        parts.machine.system,
+        parts.runtime,
+        parts.network,
+        parts.network_agent,
+        parts.view,
+        lambda: parts.link.connection.connected,
+    )
+    steps = HostMaintenance(parts.machine.programs(), verified, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
         side_loops={"pending updates": steps.run},

@@ -7,6 +7,7 @@ from functools import partial
 
 import trio
 
+from daemon.access.exchange import Exchange
 from daemon.access.revocation_memory import RevocationMemory
 from daemon.agent.agent import Agent
 from daemon.agent.attachments import Attachments
@@ -52,7 +53,6 @@ from daemon.identity.site_key import public_site_key
 from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
-from daemon.joining.join_server import Exchange
 from daemon.machine import Machine
 from daemon.observe.event_archive import EventArchive
 from daemon.observe.event_log import EventLog
@@ -174,7 +174,9 @@ class Parts:
             tunnel,
             config,
         )
-        self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
+        self.garbage = Collector(
+            config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
+        )
         self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)

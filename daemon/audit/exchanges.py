@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from daemon.access.exchange import Exchange
 from daemon.audit.recorder import ANONYMOUS, Recorder
 from daemon.errors import Kind, Refused
-from daemon.joining.join_server import Exchange
 from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
 
 ACTION = "exchange"

@@ -12,7 +12,7 @@ from typing import BinaryIO
 import trio
 
 from daemon.agent.image_agent import ImageAgent
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.state.images import images_in_use
 from proto import objects_pb2 as objects
 from proto.formats.backup_file import read_files

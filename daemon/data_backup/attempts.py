@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.errors import Refused
 from proto.data_backups_pb2 import BackupProgress, BackupResult
 from proto.process.side_loops import innermost, kind_and_place

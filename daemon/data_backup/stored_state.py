@@ -23,7 +23,7 @@ from typing import IO, BinaryIO
 import trio
 
 from daemon.agent.image_agent import ImageAgent
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.backup.project_files import FileArchives
 from daemon.backup.target_access import Origin
 from daemon.backup.writing import backup_pieces

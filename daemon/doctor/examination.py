@@ -8,7 +8,6 @@ from typing import Any
 import trio
 
 from daemon.doctor.host_findings_plan import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
-from daemon.doctor.prober import SMALL_PACKET_BYTES
 from daemon.doctor.site_findings_plan import SiteFacts, configured_findings, site_findings
 from daemon.doctor.subject import Subject
 from daemon.host.description import fairway_version
@@ -18,6 +17,7 @@ from daemon.host.system import Survey, System
 from daemon.identity.certificates import validity_unix_ms
 from daemon.leader.leadership import Leadership
 from net.network import Network
+from net.probes.plan import SMALL_PACKET_BYTES
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock, damaged, side_loops

@@ -12,7 +12,7 @@ from daemon.observe.metrics import Registry
 from daemon.paths.relay_plan import UNDERLAY_PATH
 from net.model import DesiredNetwork, Host
 from net.network import Network
-from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, PathState, ring, sample
+from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, SMALL_PACKET_BYTES, PathState, ring, sample
 from proto import objects_pb2 as objects
 from proto.process import beat, clock
 from proto.rules.paths import SITE_PORT
@@ -22,7 +22,6 @@ logger = logging.getLogger(__name__)
 UNDERLAY, OVERLAY, LARGE = UNDERLAY_PATH, "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
 CALM_PERIODS = 2
-SMALL_PACKET_BYTES = 96  # the least is 72 where hosts reach each other by IPv6
 REPEAT_CONDITIONS_SECONDS = 300.0  # the leader leaves out paths to hosts that are down: it hears of them again
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}

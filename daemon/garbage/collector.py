@@ -13,17 +13,19 @@ import trio
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
-from daemon.doctor.subject import Subject
 from daemon.errors import Kind, Refused
 from daemon.garbage import garbage_plan, items_plan
 from daemon.garbage.garbage_plan import FileSystem, GarbagePlan, Going, Item
 from daemon.garbage.observation import INCOMING, Need, Observer
 from daemon.host.disk_space import CONDITION
+from daemon.host.system import System
+from daemon.host.view import HostView
 from daemon.observe.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.process import beat, durable
 from runtime.errors import NotFound, RuntimeFailure
+from runtime.runtime import Runtime
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
@@ -57,7 +59,10 @@ class Collector:
     def __init__(
         self,
         config: Config,
-        subject: Subject,
+        node_id: str,
+        system: System,
+        runtime: Runtime,
+        view: HostView,
         volumes: LocalVolumes,
         images: ImageAgent,
         reports: Reports,
@@ -67,17 +72,17 @@ class Collector:
     ) -> None:
         self._settings = config.garbage
         self._state_folder = config.host.state_folder
-        self._runtime = subject.runtime
+        self._runtime = runtime
         self._volumes = volumes
         self._images = images
-        self._view = subject.view
+        self._view = view
         self._reports = reports
         self._room = images.room
         self._in_use = tasks.busy_with
         self._settled = tasks.settled
         self._now_unix_ms = now_unix_ms
-        self._node_id = subject.identity.node_id
-        self._observer = Observer(config, subject.system, subject.runtime, volumes, subject.view)
+        self._node_id = node_id
+        self._observer = Observer(config, system, runtime, volumes, view)
         self._collecting = trio.Lock()
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
         self._short: dict[int, str] = {}  # file systems that stay full -> why

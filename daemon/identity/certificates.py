@@ -30,6 +30,8 @@ from daemon.identity.keys import (
 from proto.rules.addresses import API_NAME
 from proto.rules.scraping import METRICS_NAME
 
+FIRST_OPERATOR = "admin"
+
 CA_LIFETIME_DAYS = 3650
 NODE_LIFETIME_DAYS = 90
 OPERATOR_LIFETIME_DAYS = 365

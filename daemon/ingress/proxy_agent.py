@@ -12,7 +12,7 @@ import trio
 from daemon.agent.cut_off.sealed_copies import SealedCopies
 from daemon.agent.network_agent import INTERVAL_S_MIN, LEADER_WAIT_S_MAX
 from daemon.agent.reports import Reports
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.conditions import PROXY
 from daemon.host.view import HostView
 from daemon.ingress.held_secrets import HeldSecrets, Source

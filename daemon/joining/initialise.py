@@ -13,6 +13,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity import keys, tokens
 from daemon.identity.authority import sealed_ca_key
 from daemon.identity.certificates import (
+    FIRST_OPERATOR,
     CertificateAuthority,
     load_certificate,
     validity_unix_ms,
@@ -41,8 +42,6 @@ from raft.features import FEATURE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
-
-FIRST_OPERATOR = "admin"
 
 
 @dataclass(frozen=True)

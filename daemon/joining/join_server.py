@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 import trio
 
+from daemon.access.exchange import Exchange
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import certificate_pem
 from daemon.identity.identity import Identity
@@ -35,8 +36,6 @@ _CLOSE_S_MAX = 1.0
 
 # On the leader: adds the host to the cluster. Raises Refused; DENIED for a token that is wrong.
 Register = Callable[[host_pb2.JoinRequest, str], Awaitable[host_pb2.JoinReply]]
-# On the leader: checks one kind of proof from a client at this address. Raises Refused.
-Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ import trio
 from daemon.errors import Refused
 from daemon.identity.identity import Identity
 from daemon.identity.keys import certificate_request_pem
-from daemon.joining.join_client import ask
+from daemon.joining.port_client import ask
 from daemon.paths.directory import Paths
 from daemon.rpc.errors import is_removal
 from proto import objects_pb2 as objects

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from daemon.leader.planner_names import DISTRIBUTION, ORCHESTRATOR
 from daemon.state.history import kind_word_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
@@ -15,7 +16,6 @@ from raft.schema import KINDS, Owner, owner_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
-ORCHESTRATOR, DISTRIBUTION = "orchestrator", "distribution"
 BLOCKING_PLANNERS = frozenset({ORCHESTRATOR, DISTRIBUTION, "proxy", "firewall", "DNS"})
 PLANNER_CHARACTERS_MAX = 40
 HOSTS_SHOWN_MAX = 3

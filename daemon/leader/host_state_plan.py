@@ -15,7 +15,7 @@ from typing import cast
 
 from google.protobuf.message import Message
 
-from daemon.leader.faults_plan import DISTRIBUTION
+from daemon.leader.planner_names import DISTRIBUTION
 from daemon.paths.rules_plan import is_any_stretched
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.export_permission import has_export

@@ -20,13 +20,12 @@ from daemon.leader.canary import RolloutChecks
 from daemon.leader.clock_jumps import ClockJumps
 from daemon.leader.encryption_plan import is_settled, plan_encryption
 from daemon.leader.faults import FaultController
-from daemon.leader.faults_plan import ORCHESTRATOR
 from daemon.leader.feature_level import may_rise, raise_feature_level
-from daemon.leader.image_age import keep_image_ages
 from daemon.leader.liveness import Liveness
 from daemon.leader.liveness_plan import Limits
 from daemon.leader.load_weights_plan import is_weighed, plan_weights
 from daemon.leader.loops import CLOSE_LOOK_S, Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, in_trouble
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
@@ -97,7 +96,6 @@ class Leadership:
         member: Member,
         node_id: str,
         timing: TimingConfig,
-        image_keep_days: int,
         sockets: Sockets,
         check: Check = lambda *_: None,
         address_of: AddressOf = as_given,
@@ -116,7 +114,6 @@ class Leadership:
             zones_down_s={zone.name: zone.host_down_ms / 1000 for zone in timing.zones},
         )
         self._voter_replace_ms = timing.voter_replace_ms
-        self._image_keep_days = image_keep_days
         self._changed = trio.Event()
         self._former: tuple[str, float] | None = None  # the leader before: node id, last heard
         self._has_led = False  # since this daemon's start
@@ -298,5 +295,4 @@ class Leadership:
             ),
             Loop("planner faults", 1, leading.faults.work),
             Loop("imports", 600, lease_imports, wakes=concerns_imports, settle_s=0.05),
-            Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
         ]

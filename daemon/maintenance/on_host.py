@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import logging
 import subprocess
+from collections.abc import Callable
+from dataclasses import dataclass
 
 import trio
 
+from daemon.agent.network_agent import NetworkAgent
 from daemon.agent.reports import Reports
-from daemon.doctor.prober import SMALL_PACKET_BYTES
-from daemon.doctor.subject import Subject
 from daemon.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
+from daemon.host.system import System
+from daemon.host.view import HostView
 from daemon.maintenance.programs import Programs
 from daemon.rpc.asking import ask_each
 from daemon.upgrade.fetching import PackageFetcher
+from net.network import Network
+from net.probes.plan import SMALL_PACKET_BYTES
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.process import beat
+from runtime.runtime import Runtime
 from spec.words import names_text
 
 logger = logging.getLogger(__name__)
@@ -26,14 +32,27 @@ REBOOT_LOOK_S = 600.0  # programs are restarted without that
 PROBED_HOSTS_MAX = 8
 
 
+@dataclass(frozen=True)
+class VerifiedParts:
+    """The parts of a host that must work again before its maintenance is over."""
+
+    node_id: str
+    system: System
+    runtime: Runtime
+    network: Network
+    network_agent: NetworkAgent
+    view: HostView
+    connected: Callable[[], bool]  # whether it has a session with a leader
+
+
 class HostMaintenance:
     """`run` it."""
 
-    def __init__(self, programs: Programs, subject: Subject, reports: Reports, packages: PackageFetcher) -> None:
+    def __init__(self, programs: Programs, host: VerifiedParts, reports: Reports, packages: PackageFetcher) -> None:
         self.packages = packages
         self._programs = programs
-        self._system = subject.system
-        self._subject = subject
+        self._system = host.system
+        self._host = host
         self._reports = reports
 
     async def run(self) -> None:
@@ -57,7 +76,7 @@ class HostMaintenance:
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
         if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):
             request.command = self.packages.command(request.package)
-        node = self._subject.view.node(self._subject.identity.node_id)
+        node = self._host.view.node(self._host.node_id)
         return await trio.to_thread.run_sync(self._programs.run, request, node.meta.name if node is not None else "")
 
     async def read_log(self, request: maintenance.ReadMaintenanceLogRequest) -> maintenance.ReadMaintenanceLogReply:
@@ -69,23 +88,23 @@ class HostMaintenance:
 
     async def _problems(self) -> list[str]:
         """What keeps tasks from working here."""
-        subject = self._subject
-        if not subject.connected():
+        host = self._host
+        if not host.connected():
             return ["it has no session with the leader"]
-        if subject.runtime.error or not subject.runtime.version:
-            return [f"containerd: {subject.runtime.error or 'it does not answer'}"]
-        if subject.network_agent.error or subject.network.desired is None:
-            return [f"network: {subject.network_agent.error or 'it is not set up'}"]
-        problems = [] if await subject.network.names_answer() else ["its name server does not answer"]
+        if host.runtime.error or not host.runtime.version:
+            return [f"containerd: {host.runtime.error or 'it does not answer'}"]
+        if host.network_agent.error or host.network.desired is None:
+            return [f"network: {host.network_agent.error or 'it is not set up'}"]
+        problems = [] if await host.network.names_answer() else ["its name server does not answer"]
 
         async def probe(node: objects.Node) -> None:
-            if await subject.network.probe(node.network.tunnel_address, SMALL_PACKET_BYTES) is None:
+            if await host.network.probe(node.network.tunnel_address, SMALL_PACKET_BYTES) is None:
                 problems.append(f"it does not reach {node.meta.name} over the overlay")
 
         peers = [
             node
-            for node in subject.view.nodes
-            if node.meta.id != subject.identity.node_id
+            for node in host.view.nodes
+            if node.meta.id != host.node_id
             and node.state == objects.NODE_STATE_READY
             and node.availability == objects.AVAILABILITY_ACTIVE
         ]

@@ -19,7 +19,7 @@ from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import keys
 from daemon.identity.certificates import certificate_pem, load_certificate, validity_unix_ms
-from daemon.joining.join_client import ask
+from daemon.joining.port_client import ask
 from daemon.state.rehearsal import is_rehearsal
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest, VoterAddress
 from proto.contexts_pb2 import GetContextReply, GetContextRequest

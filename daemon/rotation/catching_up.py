@@ -12,7 +12,8 @@ import trio
 from daemon.errors import Refused
 from daemon.identity.identity import Identity, KnownNode
 from daemon.identity.keys import certificate_request_pem
-from daemon.joining.join_client import ask, known_node
+from daemon.joining.join_client import known_node
+from daemon.joining.port_client import ask
 from daemon.rotation.following import Follower
 from daemon.rpc.errors import is_removal
 from daemon.rpc.peers import Peers

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 
 from net.model import Host
 
+SMALL_PACKET_BYTES = 96  # the least is 72 where hosts reach each other by IPv6
+
 PERIOD_SECONDS = 5.0
 PEERS_PER_PERIOD_MAX = 8
 SUSPECTS_PER_PERIOD_MAX = 8

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from daemon.host.policies import policy_of_service, policy_value
 from daemon.leader.distribution.scopes import Channel
-from daemon.leader.faults_plan import DISTRIBUTION
+from daemon.leader.planner_names import DISTRIBUTION
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from daemon.state.routes import serves_ingress
 from daemon.state.task_spec import spec_of

@@ -7,7 +7,8 @@ from collections.abc import Callable
 import trio
 import trio.testing
 
-from daemon.agent.task_runner import Readiness, TaskFailure
+from daemon.agent.task_failure import TaskFailure
+from daemon.agent.task_runner import Readiness
 from daemon.agent.task_volumes import FenceKill
 from proto import objects_pb2 as objects
 from runtime.model import ObservedContainer

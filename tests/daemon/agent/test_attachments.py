@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from daemon.agent.attachments import ATTACH_S_MAX, GONE, Attachments
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 
 
 def drive(body: Callable[[Attachments], Awaitable[None]]) -> None:

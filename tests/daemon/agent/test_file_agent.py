@@ -15,7 +15,7 @@ import trio.testing
 from daemon.agent import file_agent
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.session.connection import Leader
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, ReadTaskFilesReply

@@ -13,7 +13,7 @@ import trio.testing
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.image_sources import ImageSources
 from daemon.agent.reports import Reports
-from daemon.agent.task_runner import TaskFailure
+from daemon.agent.task_failure import TaskFailure
 from daemon.host.disk_space import Room
 from daemon.host.view import HostView
 from proto import objects_pb2 as objects

@@ -46,7 +46,7 @@ def test_the_end_of_one_time_in_office_leaves_the_next_one_alone(
                 await trio.sleep(ending_s)
 
     async def main() -> None:
-        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7, Sockets())
+        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), Sockets())
         monkeypatch.setattr(leadership, "_loops", lambda *_: [Loop("slow", 0.1, slow_to_end)])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leadership.run)
@@ -73,7 +73,7 @@ def test_an_error_at_the_end_of_the_leadership_does_not_end_the_daemon() -> None
             await trio.sleep_forever()
 
     async def main() -> None:
-        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7, Sockets())
+        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), Sockets())
         leadership._loops = lambda *_: []
         with trio.move_on_after(10):
             await leadership.run([Loop("failing", 1, work)])

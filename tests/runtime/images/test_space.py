@@ -6,7 +6,6 @@ import dataclasses
 import os
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -189,13 +188,12 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
         items.append(HostItem(key=f"task/{task.meta.id}", task=task))
         view.apply(HostState(complete=True, revision=1, put=items))
         images = ImageAgent(runtime.images, runtime.spaces, view, None, reports, room, "own")  # type: ignore[arg-type]
-        subject = SimpleNamespace(
-            system=System(config), runtime=runtime, view=view, identity=SimpleNamespace(node_id="own")
-        )
         metrics = Registry()
         volumes = LocalVolumes(config.storage.volumes_folder)
         clock = [1_000]
-        collector = Collector(config, subject, volumes, images, reports, Tasks(), metrics, lambda: clock[0])  # type: ignore[arg-type]
+        collector = Collector(
+            config, "own", System(config), runtime, view, volumes, images, reports, Tasks(), metrics, lambda: clock[0]
+        )  # type: ignore[arg-type]
 
         async def layers() -> list[bool]:
             held = {image.digest: image for image in (await runtime.spaces.look()).images}

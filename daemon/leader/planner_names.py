@@ -1,0 +1,5 @@
+"""Names the leader's main planners, as stored faults refer to them."""
+
+from __future__ import annotations
+
+ORCHESTRATOR, DISTRIBUTION = "orchestrator", "distribution"
