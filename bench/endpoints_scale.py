@@ -15,8 +15,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from daemon.agent.network_view import NetworkView
-from daemon.host.view import HostView
+from daemon.agent.network.plan import NetworkView
+from daemon.node.host.view import HostView
 from net.desired_changes import DesiredIndex
 from net.dns.names import NameIndex
 from net.kernel import Kernel

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench.table import Report, Row
-from daemon.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from proto import objects_pb2 as objects
 
 GIB = 1 << 30

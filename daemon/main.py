@@ -12,16 +12,16 @@ from pathlib import Path
 
 import trio
 
-from daemon.cleaning import clean
-from daemon.config import sections as configuration
-from daemon.config.file import load
-from daemon.errors import Refused
-from daemon.fairwayd import Fairwayd
-from daemon.host.description import fairway_version
-from daemon.identity.identity import IdentityBroken
-from daemon.machine import Machine
-from daemon.process import memory, watchdog
-from daemon.process.systemd import notify
+from daemon.node.config import sections as configuration
+from daemon.node.config.file import load
+from daemon.node.errors import Refused
+from daemon.node.host.description import fairway_version
+from daemon.node.identity.identity import IdentityBroken
+from daemon.node.process import memory, watchdog
+from daemon.node.process.systemd import notify
+from daemon.server.cleanup import clean
+from daemon.server.fairwayd import Fairwayd
+from daemon.server.machine import Machine
 from net.errors import NetworkError
 from proto.process import grpc_trio, umask
 from raft import interpreter

@@ -126,7 +126,11 @@ def _make(release: str, folder: Path) -> None:
     for lock in _locks():
         (fresh / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
     run_script(log, _ADD_PYTHON_PACKAGES, str(fresh), sys.executable, f"3.{minor}")
-    for name, module in (("fairway", "cli"), ("fairwayd", "daemon"), ("fairway-upgrade-host", "daemon.upgrade")):
+    for name, module in (
+        ("fairway", "cli"),
+        ("fairwayd", "daemon"),
+        ("fairway-upgrade-host", "daemon.operations.upgrade"),
+    ):
         program = fresh / PROGRAMS.lstrip("/") / name
         program.write_text(_PROGRAM.format(module=module))
         program.chmod(0o755)

@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from libraries import PYTHON_MINORS
 
-from daemon.upgrade.package import BUILD_IN_PACKAGE
-from daemon.upgrade.versions import FOLDER
+from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
+from daemon.operations.upgrade.versions import FOLDER
 from proto.formats.packages import signed_text
 
 PROGRAMS = {"fairway": "usr/bin", "fairwayd": "usr/sbin", "fairway-upgrade-host": "usr/sbin"}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Becomes the fairwayd of this host's current build, or of the one that an upgrade is trying (daemon/upgrade/versions.py).
+# Becomes the fairwayd of this host's current build, or of the one that an upgrade is trying (daemon/operations/upgrade/versions.py).
 versions=/var/lib/fairway-versions
 link=$versions/current
 if [ -L $versions/trial ] && ! flock --shared --nonblock $versions/lock true; then

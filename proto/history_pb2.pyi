@@ -305,7 +305,7 @@ class PackedLine(_message.Message):
     part: _builtins.str
     """slot or route"""
     series: _builtins.bytes
-    """see daemon/history/packing.py"""
+    """see daemon/monitoring/history/encoding.py"""
     def __init__(
         self,
         *,

@@ -526,7 +526,7 @@ class HostState(_message.Message):
 
     @_builtins.property
     def digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """of the parts that it changes (daemon/host/parts.py); 0: the part is empty now"""
+        """of the parts that it changes (daemon/node/host/state_parts.py); 0: the part is empty now"""
 
     def __init__(
         self,

@@ -13,11 +13,8 @@ CHECKED = ("daemon/", "raft/")
 # These get their tasks from the leader, which fills in the spec. A module that imports the store is checked anyway.
 EXEMPT = (
     "daemon/agent/",
-    "daemon/api/host/tasks.py",
-    "daemon/disk_guard/",
-    "daemon/host/",
-    "daemon/usage/",
-    "daemon/volumes/",
+    "daemon/server/api/host/tasks.py",
+    "daemon/node/host/",
 )
 
 

@@ -378,7 +378,7 @@ Global___WebPage: _TypeAlias = WebPage  # noqa: Y015
 @_typing.final
 class EncryptionState(_message.Message):
     """Where the cluster is on its way from one way of sending to another: hosts take a way before anybody sends by it,
-    and nobody sends by it any more before they stop taking it (daemon/leader/encryption_plan.py).
+    and nobody sends by it any more before they stop taking it (daemon/leader/encryption/plan.py).
     """
 
     DESCRIPTOR: _descriptor.Descriptor

@@ -2295,7 +2295,7 @@ Global___TaskRevision: _TypeAlias = TaskRevision  # noqa: Y015
 
 @_typing.final
 class Absence(_message.Message):
-    """see daemon/orchestration/services/absences.py"""
+    """see daemon/leader/orchestration/services/lost_tasks.py"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -105,7 +105,7 @@ Global___OidcProvider: _TypeAlias = OidcProvider  # noqa: Y015
 
 @_typing.final
 class OidcRule(_message.Message):
-    """Gives a grant to tokens that meet all its conditions. Patterns: daemon/oidc/claims.py. Needs feature level 6."""
+    """Gives a grant to tokens that meet all its conditions. Patterns: daemon/access/oidc/claims.py. Needs feature level 6."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

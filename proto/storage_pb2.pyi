@@ -648,7 +648,7 @@ Global___Failover: _TypeAlias = Failover  # noqa: Y015
 
 @_typing.final
 class VolumeProblem(_message.Message):
-    """something that a volume lacks; see daemon/orchestration/placement/volume_problems.py"""
+    """something that a volume lacks; see daemon/leader/orchestration/placement/volume_problems.py"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -701,7 +701,7 @@ Global___VolumeProblem: _TypeAlias = VolumeProblem  # noqa: Y015
 
 @_typing.final
 class VolumeSearch(_message.Message):
-    """for the data of a volume; see daemon/orchestration/placement/volume_search.py"""
+    """for the data of a volume; see daemon/leader/orchestration/placement/volume_search.py"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -334,7 +334,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
     Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, told=(CREATED, REMOVED), or_cluster=True),
     Kind(PlannerFault, "planner_faults", Owner.TENANT, level=ISOLATION_LEVEL, or_cluster=True),
-    Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/audit/index.py
+    Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/access/audit/index.py
     Kind(
         objects.Lease,
         "leases",

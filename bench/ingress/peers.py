@@ -12,8 +12,8 @@ import json
 from functools import cache
 from pathlib import Path
 
-from daemon.identity.certificates import CertificateAuthority
-from daemon.ingress.issuing import server_certificate
+from daemon.network.ingress.certificates.issuing import server_certificate
+from daemon.node.identity.certificates import CertificateAuthority
 from lab import conda_programs, debian_packages
 from net.proxy.syntax import Json, extension, http_filter, socket_address
 from proto.process import clock

@@ -91,7 +91,7 @@ def _restart(side: FairwaySide, build: Path) -> None:
 def _bare_build(build: Path) -> Path:
     for name in _PACKAGES:
         shutil.copytree(ROOT / name, build / name, ignore=shutil.ignore_patterns("node_modules"))
-    with (build / "daemon/assembly/features.py").open("a") as features:
+    with (build / "daemon/server/assembly/features.py").open("a") as features:
         features.write(_WITHOUT)
     return build
 

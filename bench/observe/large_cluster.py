@@ -18,24 +18,24 @@ from typing import Any, cast
 
 import trio
 
+from daemon.access.audit.index import AuditIndex
 from daemon.access.dispatch import dispatched
-from daemon.api.control.accounts import ControlAccounts
-from daemon.api.control.alerts import ControlAlerts
-from daemon.api.control.cluster import ControlCluster
-from daemon.api.control.events import ControlEvents
-from daemon.api.control.summaries import ControlSummaries
-from daemon.api.control.tasks import ControlTasks
-from daemon.api.control.tenants import ControlTenants
-from daemon.audit.index import AuditIndex
-from daemon.context import VoterContext
-from daemon.errors import Kind, Refused
-from daemon.ids import id_of
-from daemon.observe.event_archive import EventArchive
-from daemon.observe.event_log import EventLog
-from daemon.rpc.access import Gate, Standing
-from daemon.rpc.server import unix_server
-from daemon.rpc.service import CONTROL, Method, service_handler
-from daemon.summaries.tallies import Tallies
+from daemon.leader.context import VoterContext
+from daemon.monitoring.events.archive import EventArchive
+from daemon.monitoring.events.log import EventLog
+from daemon.monitoring.summaries.tallies import Tallies
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import id_of
+from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.server import unix_server
+from daemon.node.rpc.service import CONTROL, Method, service_handler
+from daemon.server.api.control.accounts import ControlAccounts
+from daemon.server.api.control.alerts import ControlAlerts
+from daemon.server.api.control.cluster import ControlCluster
+from daemon.server.api.control.events import ControlEvents
+from daemon.server.api.control.summaries import ControlSummaries
+from daemon.server.api.control.tasks import ControlTasks
+from daemon.server.api.control.tenants import ControlTenants
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.contexts_pb2 import GetContextReply

@@ -26,7 +26,7 @@ import trio
 
 from bench.scale.datagrams import Datagrams
 from bench.scale.host import Host, Shared, spread_beats
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from lab.layout import SWITCH_ADDRESS
 from proto.process import grpc_trio
 

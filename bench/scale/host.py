@@ -15,17 +15,17 @@ import trio
 
 from bench.scale.datagrams import Datagrams
 from bench.scale.instructions import read_instruction
+from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
-from daemon.agent.session.lines import Line, RemoteLine
-from daemon.agent.withdrawals import Withdrawals
-from daemon.config.sections import Config
-from daemon.host.description import fairway_version
-from daemon.host.parts import follow_digests
-from daemon.identity import keys, tokens
-from daemon.joining import join_client
-from daemon.rpc.peers import Peers
-from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
+from daemon.agent.session.transport import Line, RemoteLine
+from daemon.node.config.sections import Config
+from daemon.node.host.description import fairway_version
+from daemon.node.host.state_parts import follow_digests
+from daemon.node.identity import keys, tokens
+from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
+from daemon.node.rpc.peers import Peers
+from daemon.operations.join import client
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest
@@ -113,9 +113,7 @@ class Host:
             join_port=CONFIG.join.port,
             description=self._description,
         )
-        reply, greeting = await join_client.ask(
-            voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets()
-        )
+        reply, greeting = await client.ask(voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets())
         pems = bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem
         self._peers = Peers(lambda: grpc.ssl_channel_credentials(*pems))
         voters = [Leader(node.meta.id, node.address, node.api_port) for node in reply.nodes]

@@ -17,7 +17,7 @@ from bench.programs import wait
 from bench.scale import profiled
 from bench.scale.cluster import VOTERS, WORKER, Cluster, Counters
 from bench.scale.worker import TASKS_PER_HOST
-from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
+from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
 APP = (50, 20, 10, 10, 10)  # replicas of its services
 SMALL_APP, PUBLIC_APP = (1, 1, 1, 1, 1), (20,)

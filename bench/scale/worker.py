@@ -21,9 +21,9 @@ from pathlib import Path
 import trio
 
 from bench.process_cost import peak_mb
-from daemon.agent.network_view import NetworkView
-from daemon.host.saved_view import SavedView
-from daemon.host.view import HostView
+from daemon.agent.network.plan import NetworkView
+from daemon.node.host.saved_view import SavedView
+from daemon.node.host.view import HostView
 from net.network import Network
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState

@@ -17,7 +17,7 @@ from bench.process_cost import cpu_seconds
 from bench.programs import output_of, wait
 from bench.table import Row
 from bench.volume.tasks import PATH, WAIT_SECONDS_MAX, Definition, VolumeTask, image
-from daemon.volumes.primary import IDLE_S
+from daemon.agent.volumes.primary import IDLE_S
 from lab.images import base_root
 from proto.control_pb2_grpc import ControlStub
 from proto.standalone_pb2 import CreatePartRequest, StandalonePart

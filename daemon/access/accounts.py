@@ -7,15 +7,15 @@ import secrets
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 
-from daemon.access.host_powers import strictness_warnings
 from daemon.access.level import require_access_level
+from daemon.access.privileged_services import strictness_warnings
 from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
-from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of
-from daemon.identity.certificates import FIRST_OPERATOR, is_operator_name, load_certificate
-from daemon.ids import new_id
-from daemon.lookup import did_you_mean
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.certificates import FIRST_OPERATOR, is_operator_name, load_certificate
+from daemon.node.ids import new_id
+from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import isolated_tenants
 from proto import accounts_api_pb2 as api
 from proto import objects_pb2 as objects

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from daemon.access.rights import Rights
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import isolated_tenants, tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.callers import Rule, Scope

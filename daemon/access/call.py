@@ -9,16 +9,16 @@ from typing import Any, Protocol, TypeVar
 
 from daemon.access.admission import Access, admit
 from daemon.access.authorship import sign_revisions
-from daemon.access.host_powers import check_entry
-from daemon.access.limits import Meter
+from daemon.access.privileged_services import check_entry
+from daemon.access.rate_limits import Meter
 from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_action, check_writes
-from daemon.context import VoterContext
-from daemon.ids import new_id
+from daemon.leader.context import VoterContext
 from daemon.leader.writer import Plan, swapped
-from daemon.rpc.caller import Caller
-from daemon.rpc.service import Method
+from daemon.node.ids import new_id
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import Method
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.callers import Runs
@@ -29,7 +29,7 @@ R = TypeVar("R")
 
 
 class Auditor(Protocol):
-    """Records one call (daemon/audit/calls.py)."""
+    """Records one call (daemon/access/audit/calls.py)."""
 
     def with_record(self, call: Call, builder: TransactionBuilder, store: Store) -> TransactionBuilder: ...
 

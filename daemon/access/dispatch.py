@@ -9,13 +9,13 @@ from typing import Any
 
 from daemon.access.call import Call
 from daemon.access.filters import check_filter
-from daemon.access.limits import Limits, Meter
 from daemon.access.overload import BusyGate
-from daemon.context import VoterContext
-from daemon.errors import Kind, Refused
-from daemon.ids import id_of
-from daemon.rpc.caller import Caller
-from daemon.rpc.service import CONTROL, Method, Receive, Send
+from daemon.access.rate_limits import Limits, Meter
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import id_of
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import CONTROL, Method, Receive, Send
 from proto.rules.callers import Scope
 from proto.rules.metadata import MISSING_RIGHT
 from proto.rules.roles import Verb

@@ -12,11 +12,11 @@ from typing import Any
 import trio
 
 from daemon.access.call import Call
-from daemon.access.revocation_memory import RevocationMemory
+from daemon.access.revocation_cache import RevocationMemory
 from daemon.access.rights import Rights, rights_of
-from daemon.context import VoterContext
-from daemon.errors import Kind, NotLeading, Refused
-from daemon.identity.certificates import PeerIdentity
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, NotLeading, Refused
+from daemon.node.identity.certificates import PeerIdentity
 from proto.accounts_pb2 import Account
 from proto.process import clock
 from proto.rules.callers import Runs

@@ -10,16 +10,16 @@ from copy import deepcopy
 import trio
 
 from daemon.access.accounts import HOUR_MS, voters_of
-from daemon.access.revocation_memory import RevocationMemory
+from daemon.access.revocation_cache import RevocationMemory
 from daemon.access.rights import actor_of, rights_of
-from daemon.context import VoterContext
-from daemon.errors import Kind, Refused
-from daemon.identity import keys
-from daemon.identity.authority import cluster_of, open_for_clients
-from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.identity.client_renewal_plan import DAY_MS, renewed_end_unix_ms
-from daemon.identity.identity import Identity
-from daemon.joining.join_limits import Tally
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import keys
+from daemon.node.identity.authority import cluster_of, open_for_clients
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.identity.client_renewal import DAY_MS, renewed_end_unix_ms
+from daemon.node.identity.identity import Identity
+from daemon.node.join_port.limits import Tally
 from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
 from proto.accounts_pb2 import Account
 from proto.formats import tickets

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.access.admission import Access
 from daemon.access.rights import actor_in_call
-from daemon.rpc.caller import Caller
+from daemon.node.rpc.caller import Caller
 from daemon.state.history import owner_of_event, predates_tenant
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account

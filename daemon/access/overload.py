@@ -6,9 +6,9 @@ import random
 
 import trio
 
-from daemon.context import VoterContext
-from daemon.errors import Kind, Refused
-from daemon.rpc.service import Method
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Method
 from proto.process.leaky_bucket import LeakyBucket
 from proto.rules.metadata import TOO_FAST
 

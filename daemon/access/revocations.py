@@ -12,12 +12,12 @@ from collections.abc import Iterable
 from copy import deepcopy
 
 from daemon.access.rights import actor_of, revocation_id
-from daemon.identity.authority import ca_context, cluster_of
-from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.identity.identity import Identity
-from daemon.identity.key_wrapping import cluster_key_for
-from daemon.identity.sealing import unseal
-from daemon.ids import is_id
+from daemon.node.identity.authority import ca_context, cluster_of
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.key_wrapping import cluster_key_for
+from daemon.node.identity.sealing import unseal
+from daemon.node.ids import is_id
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
 from raft.store import Store

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
 
-from daemon.errors import Kind, Refused
-from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.ids import id_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.regions_api_pb2 import OnBehalf
 from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED

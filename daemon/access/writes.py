@@ -7,9 +7,9 @@ from typing import Any
 
 from daemon.access import images
 from daemon.access.admission import Access
+from daemon.access.tenant_limits import check_walls
 from daemon.access.views import planning_view
-from daemon.access.walls import check_walls
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.backups import loses_backups
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects

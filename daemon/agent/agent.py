@@ -13,26 +13,26 @@ from collections.abc import Callable, Collection, Sequence
 
 import trio
 
-from daemon.agent.condition_agent import ClockWatch
-from daemon.agent.cut_off.contact import Contact
-from daemon.agent.cut_off.restarts import Restarts
-from daemon.agent.debug_containers import LABEL_DEBUG
-from daemon.agent.floating_agent import FloatingAgent
-from daemon.agent.image_agent import ImageAgent
-from daemon.agent.load_agent import LoadAgent
-from daemon.agent.log_agent import LogAgent
-from daemon.agent.network_agent import LEADER_WAIT_S_MAX, NetworkAgent
+from daemon.agent.conditions import ClockWatch
+from daemon.agent.disconnected.contact import Contact
+from daemon.agent.disconnected.restarts import Restarts
+from daemon.agent.floating_addresses.agent import FloatingAgent
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.load.agent import LoadAgent
+from daemon.agent.log_cleanup import LogAgent
+from daemon.agent.network.agent import LEADER_WAIT_S_MAX, NetworkAgent
+from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.agent.step_plan import ENDED
-from daemon.agent.task_host import ended
-from daemon.agent.task_notes import TaskNotes
-from daemon.agent.task_runner import TaskHost, TaskRunner
-from daemon.agent.volume_agent import VolumeAgent
-from daemon.agent.withdrawals import Withdrawals
-from daemon.errors import Kind, Refused
-from daemon.host.saved_view import SavedView
-from daemon.host.view import HostView
-from daemon.process.watchdog import watched
+from daemon.agent.tasks.container import ended
+from daemon.agent.tasks.debug_containers import LABEL_DEBUG
+from daemon.agent.tasks.plan import ENDED
+from daemon.agent.tasks.runner import TaskHost, TaskRunner
+from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.volumes.removal import VolumeAgent
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.saved_view import SavedView
+from daemon.node.host.view import HostView
+from daemon.node.process.watchdog import watched
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState

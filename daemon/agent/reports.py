@@ -7,7 +7,7 @@ from copy import deepcopy
 
 import trio
 
-from daemon.host.description import fairway_version
+from daemon.node.host.description import fairway_version
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptoms
 from proto.disk_pb2 import WrittenBytes

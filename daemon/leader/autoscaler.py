@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from daemon.leader.load_weights import Loads
+from daemon.leader.load_weights.controller import Loads
+from daemon.leader.orchestration.services.autoscale import (
+    STABILISATION_MS_DEFAULT,
+    Asked,
+    History,
+    ask,
+    changed,
+    decide,
+)
+from daemon.leader.orchestration.services.autoscale_loads import Load, Smoothed, loads_of
 from daemon.leader.writer import Writer
-from daemon.orchestration.services.autoscale import STABILISATION_MS_DEFAULT, Asked, History, ask, changed, decide
-from daemon.orchestration.services.autoscale_loads import Load, Smoothed, loads_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary, RoundFaultBoundary

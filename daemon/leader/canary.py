@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from daemon.errors import Refused
-from daemon.leader.load_weights import Loads
+from daemon.leader.load_weights.controller import Loads
+from daemon.leader.orchestration.services.autoscale_loads import Smoothed
+from daemon.leader.orchestration.services.canary import Look, look_at
+from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
-from daemon.orchestration.services.autoscale_loads import Smoothed
-from daemon.orchestration.services.canary import Look, look_at
-from daemon.orchestration.services.revisions import find_revision, plan_revert
+from daemon.node.errors import Refused
 from daemon.state.leases import LeasePool
 from daemon.state.services import is_checked
 from proto import objects_pb2 as objects

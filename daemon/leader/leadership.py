@@ -12,29 +12,29 @@ from functools import partial
 
 import trio
 
-from daemon.clock import TICK_S, WakingTime
-from daemon.config.sections import TimingConfig
-from daemon.ids import new_id
 from daemon.leader.autoscaler import Autoscaler, scaled
 from daemon.leader.canary import RolloutChecks
-from daemon.leader.clock_jumps import ClockJumps
-from daemon.leader.encryption_plan import is_settled, plan_encryption
-from daemon.leader.faults import FaultController
-from daemon.leader.feature_level import may_rise, raise_feature_level
-from daemon.leader.liveness import Liveness
-from daemon.leader.liveness_plan import Limits
-from daemon.leader.load_weights_plan import is_weighed, plan_weights
+from daemon.leader.clock_jumps.controller import ClockJumps
+from daemon.leader.encryption.plan import is_settled, plan_encryption
+from daemon.leader.faults.controller import FaultController
+from daemon.leader.feature_level.controller import may_rise, raise_feature_level
+from daemon.leader.liveness.controller import Liveness
+from daemon.leader.liveness.plan import Limits
+from daemon.leader.load_weights.plan import is_weighed, plan_weights
 from daemon.leader.loops import CLOSE_LOOK_S, Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, relevant
 from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, in_trouble
+from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
-from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
-from daemon.leader.voters import Voters
-from daemon.leader.voters_plan import wanted_count
+from daemon.leader.voters.controller import Voters
+from daemon.leader.voters.plan import wanted_count
 from daemon.leader.writer import WAITERS_MAX, Check, Writer
-from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
+from daemon.node.clock import TICK_S, WakingTime
+from daemon.node.config.sections import TimingConfig
+from daemon.node.ids import new_id
 from daemon.state.imports import concerns_imports, plan_import_addresses
 from daemon.state.services import is_checked
 from proto.nodes_pb2 import Overload

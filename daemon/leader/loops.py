@@ -11,8 +11,8 @@ from typing import TypeVar
 import trio
 from google.protobuf.message import Message
 
-from daemon.errors import Refused
-from daemon.process.watchdog import watched
+from daemon.node.errors import Refused
+from daemon.node.process.watchdog import watched
 from proto.process import beat
 from proto.process.fault_boundary import FaultBoundary, RoundFaultBoundary
 from proto.process.side_loops import innermost, kind_and_place
@@ -41,7 +41,7 @@ class Loop:
     wakes: Callable[[ChangeBatch], bool] | None = None  # changes of the store that the next round is made for at once
     settle_s: float = 0.0  # from such a change to the round
     share_max: float = 1.0  # of the time, while much changes
-    vital: bool = False  # a round that does not end has the daemon restarted (daemon/process/watchdog.py)
+    vital: bool = False  # a round that does not end has the daemon restarted (daemon/node/process/watchdog.py)
     needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
     boundary: RoundFaultBoundary | None = None  # in which `work` plans each object; its faults are published
     partial_rounds: bool = False  # `work` may stop before it has met every object, so it calls `end_round` itself

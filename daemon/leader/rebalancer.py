@@ -1,6 +1,6 @@
 """Moves tasks for a better balance, and away from hosts in trouble, one at a time.
 
-Carries out daemon/orchestration/balancing/rebalance.py and daemon/orchestration/balancing/relief.py."""
+Carries out daemon/leader/orchestration/balancing/rebalance.py and daemon/leader/orchestration/balancing/eviction.py."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from daemon.host.conditions import left_since_unix_ms
 from daemon.leader.writer import Writer
+from daemon.node.host.conditions import left_since_unix_ms
 from daemon.state.migration import wanted_at_all
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import RoundFaultBoundary
@@ -18,7 +18,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 if TYPE_CHECKING:
-    from daemon.orchestration.balancing.rebalance import Round
+    from daemon.leader.orchestration.balancing.rebalance import Round
 
 LOOK_S = 0.5
 LOOK_S_MAX = 10.0
@@ -43,7 +43,7 @@ class Rebalancer:
         """Moves a few tasks away from hosts in trouble."""
         if not self._writer.store.table(objects.Node).where(in_trouble):
             return
-        from daemon.orchestration.balancing.relief import plan_relief
+        from daemon.leader.orchestration.balancing.eviction import plan_relief
 
         await self._writer.commit(
             lambda store, now, new_id: (plan_relief(store, now, new_id, self.relief), None), actor="leader"
@@ -63,7 +63,7 @@ class Rebalancer:
 
     async def _look(self) -> int:
         # Loads NumPy, as the orchestrator does.
-        from daemon.orchestration.balancing.rebalance import Look, Round, plan_rebalancing
+        from daemon.leader.orchestration.balancing.rebalance import Look, Round, plan_rebalancing
 
         ends_s = trio.current_time() + AT_ONCE_S_MAX
 

@@ -14,16 +14,16 @@ from dataclasses import dataclass, field
 
 import trio
 
-from daemon.errors import Kind, Refused
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
-from daemon.leader.feature_level_plan import too_old
-from daemon.leader.heartbeats_plan import heartbeat_ms_of
-from daemon.leader.load_weights import Loads
-from daemon.leader.report_plan import plan_some
+from daemon.leader.feature_level.plan import too_old
+from daemon.leader.liveness.heartbeats import heartbeat_ms_of
+from daemon.leader.load_weights.controller import Loads
+from daemon.leader.reports.plan import plan_some
 from daemon.leader.writer import Writer
-from daemon.rpc import pulses
-from daemon.rpc.errors import removal
-from daemon.rpc.service import Receive, Send
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc import heartbeats
+from daemon.node.rpc.errors import removal
+from daemon.node.rpc.service import Receive, Send
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
 from proto.faults_pb2 import ReportedFault
@@ -53,7 +53,7 @@ class Session:
     committing: int = 0  # reports
     told_heartbeat_ms: int = 0
     instruction_count: int = 0  # sent
-    pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(pulses.KEY_BYTES), repr=False)
+    pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
     pulse_number: int = 0  # of the last one that counted
     sent_at_pulse: tuple[int, int] = (0, 0)  # reports and instructions, by that time
 
@@ -137,8 +137,8 @@ class Sessions:
     def answer_pulse(self, data: bytes) -> bytes | None:
         """None, and it counts for nothing, unless host and leader have each received all that the other has sent. With
         a lengthened heartbeat, all that was sent by the pulse before is enough: a busy leader's streams lag."""
-        session = self._sessions.get(pulses.sender_of(data))
-        pulse = pulses.read_pulse(session.pulse_key, data) if session is not None else None
+        session = self._sessions.get(heartbeats.sender_of(data))
+        pulse = heartbeats.read_pulse(session.pulse_key, data) if session is not None else None
         if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
             return None
         node_id = session.node_id
@@ -153,7 +153,9 @@ class Sessions:
         revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
             session.notify()
-        return pulses.write_answer(session.pulse_key, pulses.Answer(pulse.number, revision, self._now_unix_ms()))
+        return heartbeats.write_answer(
+            session.pulse_key, heartbeats.Answer(pulse.number, revision, self._now_unix_ms())
+        )
 
     def reports_waiting(self) -> int:
         return self._reports_out.statistics().current_buffer_used
@@ -210,7 +212,7 @@ class Sessions:
         report: HostReport | None = first
         while report is not None:
             self.last_heard_s[session.node_id] = self._clock()
-            self.heartbeats_s[session.node_id] = min(report.heartbeat_ms / 1000, pulses.HEARTBEAT_S_MAX)
+            self.heartbeats_s[session.node_id] = min(report.heartbeat_ms / 1000, heartbeats.HEARTBEAT_S_MAX)
             session.received_sequence = report.sequence
             if report.HasField("symptoms"):
                 self.symptoms[session.node_id] = deepcopy(report.symptoms).symptoms[:SYMPTOMS_MAX]

@@ -3,7 +3,7 @@
 A host counts a lease from before it asks; the leader counts it from its answer, and adds a margin. It answers
 only when a majority has confirmed that it still leads. So a later leader, which counts from its own start, ends no
 claim too early either. Hosts with a copy may have promised the holder more time; the one that takes over waits for
-that itself (daemon/volumes/promises.py).
+that itself (daemon/agent/volumes/promises.py).
 
 A daemon that stops for a restart gets a longer lease. Every leader knows of it, because the stop is stored with the
 node until the next daemon reports, and that one first shortens the lease again.
@@ -28,7 +28,7 @@ from storage.fence import WATCHDOG_S
 
 MARGIN_S = 2.0  # for the fence to act
 DRIFT = 1.01  # between the clocks of two hosts
-RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and the way back (daemon/upgrade/trial.py)
+RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and the way back (daemon/operations/upgrade/trial.py)
 Key = tuple[str, int]  # volume id, claim
 
 

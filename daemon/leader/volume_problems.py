@@ -34,12 +34,14 @@ class VolumeProblems:
         """One look at the volumes that may have a problem."""
         if len(self._writer.store.table(Volume)):
             # It needs NumPy, which is slow to load.
-            await trio.to_thread.run_sync(importlib.import_module, "daemon.orchestration.placement.volume_problems")
+            await trio.to_thread.run_sync(
+                importlib.import_module, "daemon.leader.orchestration.placement.volume_problems"
+            )
             await self._writer.carry_out(self.plan)
 
     def plan(self, store: Store, now_unix_ms: int) -> TransactionBuilder:
         """No operations while no problem begins, changes or ends."""
-        from daemon.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
+        from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
 
         around, now_s = Surroundings(store, now_unix_ms, self._takeovers), self._clock()
         if now_s - self._examined_s >= EXAMINE_INTERVAL_S:

@@ -19,7 +19,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import trio
 
-from daemon.errors import Kind, NotLeading, Refused
+from daemon.node.errors import Kind, NotLeading, Refused
 from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.cluster_level import too_early

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from daemon.state.backups import series_of
 from proto.data_backups_pb2 import BackupSnapshot
 from proto.objects_pb2 import Cluster, Volume

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.backup_retention import keeps_less, size_words
 from daemon.state.tenants import advice_on, grant_hint
 from proto.backup_policy_pb2 import BackupPolicy
@@ -87,7 +87,7 @@ def waits_for_restore(volume: Volume) -> str:
 
 
 def is_staging(volume: Volume) -> bool:
-    """Whether tasks that start now must not get its own data. See daemon/data_backup/restoring.py."""
+    """Whether tasks that start now must not get its own data. See daemon/operations/backup/data/restore.py."""
     status = volume.backup_status
     return status.run.staged and bool(status.run.restarts or status.loading)
 

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 
-from daemon.host.conditions import PROXY
+from daemon.node.host.conditions import PROXY
 from daemon.state import constraints
 from daemon.state.leases import FLOATING_PREFIX, lease_id
 from proto import objects_pb2 as objects

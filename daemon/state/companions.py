@@ -2,7 +2,7 @@
 
 A task of the sharing service joins namespaces of the other's task as it starts, on the same host, and never changes
 them: `Task.shares_with` names that task. What becomes of it when that one goes is in
-daemon/orchestration/services/companions.py."""
+daemon/leader/orchestration/services/companions.py."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.errors import Refused
-from daemon.state.reasons import ZONE_LABEL
+from daemon.node.errors import Refused
+from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import host_refusal
 from proto import objects_pb2 as objects

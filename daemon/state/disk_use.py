@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended

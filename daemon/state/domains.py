@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Route

@@ -3,7 +3,7 @@
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not
 ready, so that it gets no new connections and keeps those it has until it ends. One whose host is down is gone,
 unless only the host's daemon is away (services/absences.py). A kept task stays an endpoint that is not ready: hosts
-that return from a cut one by one go on using it (daemon/agent/cut_off/neighbours.py).
+that return from a cut one by one go on using it (daemon/agent/disconnected/endpoints.py).
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Iterator, Mapping
 
 from daemon.state import constraints
 from daemon.state.export_permission import export_of
-from daemon.state.placeholders import filled_task
-from daemon.state.reasons import ZONE_LABEL
+from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.services import gets_traffic, network_of, wanted_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import kept, wanted
+from daemon.state.templates import filled_task
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary

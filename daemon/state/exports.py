@@ -6,8 +6,8 @@ import itertools
 import re
 from collections.abc import Iterable
 
-from daemon.host.network_values import frontend_value, network_value
-from daemon.host.policies import policy_value
+from daemon.node.host.network_values import frontend_value, network_value
+from daemon.node.host.policies import policy_value
 from daemon.state.endpoints import frontend_of
 from daemon.state.export_permission import has_export
 from daemon.state.tenants import isolated_tenants

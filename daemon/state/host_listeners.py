@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 
-from daemon.errors import Kind, Refused
-from daemon.host.listeners import THE_KERNEL
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.listeners import THE_KERNEL
 from daemon.state.leases import HostPort, host_port, port_text
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from daemon.state.exports import name_of
 from daemon.state.leases import LeasePool
 from daemon.state.rehearsal import is_rehearsal

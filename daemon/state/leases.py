@@ -14,7 +14,7 @@ import socket
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from raft.cluster_level import level_of
 from raft.store import Store
 

@@ -2,7 +2,7 @@
 
 It is placed on the one host that it is for, and is a replacement like any other then: the older task is stopped when it
 is ready. While the older one serves, a move fails without harm; its service is then left alone for a while
-(daemon/orchestration/balancing/rebalance.py), so that the same move is not tried again and again.
+(daemon/leader/orchestration/balancing/rebalance.py), so that the same move is not tried again and again.
 """
 
 from __future__ import annotations

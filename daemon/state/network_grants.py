@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterable, Mapping
 from itertools import chain
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
 from net.model import (
     COUNTER_PORT,

@@ -70,7 +70,7 @@ class Asker:
 
     @classmethod
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Asker:
-        """As a deploy judges it, whoever deploys. daemon/access/host_powers.py asks more of limited callers."""
+        """As a deploy judges it, whoever deploys. daemon/access/privileged_services.py asks more of limited callers."""
         strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
         return cls(
             tenant, app, service, TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE, tenant in strictness

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import reduce
 from typing import Any, NamedTuple
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import written_bytes
 from daemon.state.draft import Draft
 from daemon.state.services import has_own_volumes

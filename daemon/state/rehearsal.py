@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import whole

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from daemon.errors import Kind, Refused, about
+from daemon.node.errors import Kind, Refused, about
 from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from daemon.host.conditions import barring
+from daemon.node.host.conditions import barring
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.task_spec import spec_of_any

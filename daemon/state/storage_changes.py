@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.claims import claim_folder, lease_ms_of
 from daemon.state.draft import Draft
 from daemon.state.pools import needs_reflinks

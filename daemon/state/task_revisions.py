@@ -9,9 +9,9 @@ from copy import deepcopy
 from weakref import WeakKeyDictionary
 
 from daemon.state.draft import Draft
-from daemon.state.placeholders import labels_for_templates
 from daemon.state.services import has_own_volumes
 from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
+from daemon.state.templates import labels_for_templates
 from proto import objects_pb2 as objects
 from raft.cluster_level import level_of
 from raft.features import ISOLATION_LEVEL

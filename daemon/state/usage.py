@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import written_bytes
 from daemon.state.quota import disk_bytes, excess, ports_of_tenant, used_by_tasks
 from daemon.state.stored_bytes import added_bytes, stored_bytes

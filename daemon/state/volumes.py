@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from copy import deepcopy
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state import services as external_parts
 from daemon.state.backups import policy_of
 from daemon.state.claims import grant, needs_claim, storage_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_networks import ClusterNetworks
 from daemon.state.tenants import tenant_of
 from proto.webhooks_pb2 import Webhook

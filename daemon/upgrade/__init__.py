@@ -1,1 +1,1 @@
-"""Upgrades of Fairway itself. `main.py` is the program that upgrades one host."""
+"""Holds the entry point of `fairway-upgrade-host`, by which labs also start earlier releases."""

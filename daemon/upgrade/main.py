@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from types import FrameType
 
-from daemon.process.systemd import booted
-from daemon.upgrade import package, service
-from daemon.upgrade.trial import ENDING_SIGNALS, NotBack, say, switch
-from daemon.upgrade.versions import NotUpgraded, Versions
+from daemon.node.process.systemd import booted
+from daemon.operations.upgrade import package, service
+from daemon.operations.upgrade.trial import ENDING_SIGNALS, NotBack, say, switch
+from daemon.operations.upgrade.versions import NotUpgraded, Versions
 
 EXIT_NOT_UPGRADED = 1
 EXIT_NOT_BACK = 3

@@ -34,7 +34,7 @@ class SecretName(NamedTuple):
 
 @dataclass(frozen=True)
 class ProxySettings:
-    """Of the host; see daemon/config/sections.py."""
+    """Of the host; see daemon/node/config/sections.py."""
 
     folder: Path  # in memory: the configuration holds keys
     log_folder: Path

@@ -1,5 +1,5 @@
 """Who may call which gRPC method, with which right, and where it runs: one table for all services.
-daemon/rpc/access.py enforces who calls, and daemon/access/ the rights.
+daemon/node/rpc/access.py enforces who calls, and daemon/access/ the rights.
 
 A method that is not here is refused to everybody, and `python -m proto.generate --check` names it.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from daemon.history.summaries_plan import KEEPERS
+from daemon.monitoring.history.summaries import KEEPERS
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
 from net.firewall.rules import GONE_MAX
 from raft.settings import RaftSettings

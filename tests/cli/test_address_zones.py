@@ -6,7 +6,7 @@ import pytest
 
 from cli.compose import policy_file
 from cli.compose.findings import ComposeRefused
-from daemon.config import checks
+from daemon.node.config import checks
 from proto.rules.paths import read_public_place
 from spec.app import check_app, read_app
 from spec.problems import Findings

@@ -10,7 +10,7 @@ from ruamel.yaml import YAML
 
 from cli.cloud_init import cloud_config, install_steps
 from cli.failure import CommandFailed
-from daemon.config.file import load
+from daemon.node.config.file import load
 from lab.debian_packages import unpacked
 
 ADDRESSES = ("lan", "[fd00::1]:7445", """exec:/opt/größe --tag "a: b" '#c\\d'""")

@@ -10,14 +10,14 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from daemon.deploying.deploy import plan_deploy
-from daemon.leader.liveness_plan import Signs
-from daemon.leader.report_plan import plan_reports
-from daemon.leader.status_plan import StatusMerge
-from daemon.orchestration.agenda import Agenda
-from daemon.orchestration.plan import Plan
+from daemon.leader.liveness.plan import Signs
+from daemon.leader.orchestration.plan import Plan
+from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.reports.plan import plan_reports
+from daemon.leader.reports.task_status import StatusMerge
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, ended, gone, serving
+from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport

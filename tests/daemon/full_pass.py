@@ -8,20 +8,20 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from daemon.orchestration.agenda import Agenda
-from daemon.orchestration.plan import Plan, plan
-from daemon.orchestration.services import calm
+from daemon.leader.orchestration.plan import Plan, plan
+from daemon.leader.orchestration.services import clean_slots
+from daemon.leader.orchestration.work_queue import Agenda
 
 _plan_of = Agenda.plan  # the simulated cluster replaces it
 
 
 @contextlib.contextmanager
 def _calm_slots_from(tasks: float) -> Iterator[None]:
-    before, calm.TASKS_MIN = calm.TASKS_MIN, tasks
+    before, clean_slots.TASKS_MIN = clean_slots.TASKS_MIN, tasks
     try:
         yield
     finally:
-        calm.TASKS_MIN = before
+        clean_slots.TASKS_MIN = before
 
 
 def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:

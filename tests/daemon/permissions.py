@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.commands.permissions import plan_allow
+from daemon.workloads.commands.permissions import plan_allow
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.commands.rollouts import plan_steer
 from daemon.state.endpoints import endpoint_of
 from daemon.state.task_spec import spec_of
+from daemon.workloads.commands.rollouts import plan_steer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
-from tests.daemon.orchestration.services.replicas import version
+from tests.daemon.leader.orchestration.services.replicas import version
 
 Request = control.SteerRolloutRequest
 Rollout = objects.Rollout

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from daemon.config.sections import Config, HostConfig
-from daemon.errors import Refused
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import CertificateAuthority
-from daemon.identity.identity import Identity
-from daemon.identity.tokens import create
-from daemon.ids import new_id
-from daemon.joining.initialise import initialise
-from daemon.joining.join_registration import Registration
+from daemon.node.config.sections import Config, HostConfig
+from daemon.node.errors import Refused
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.tokens import create
+from daemon.node.ids import new_id
+from daemon.operations.join.initialise import initialise
+from daemon.operations.join.registration import Registration
 from net.addresses import tunnel_mac
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from daemon.history.store import OWN, HistoryStore
-from daemon.observe.event_file import EventFile
+from daemon.monitoring.events.database import EventFile
+from daemon.monitoring.history.store import OWN, HistoryStore
 from raft.database import open_database
 from raft.errors import NotWritten
 from tests.small_disk import small_disk, take_all_blocks

@@ -9,12 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.config.sections import Config, HostConfig
-from daemon.errors import Refused
-from daemon.fairwayd import Fairwayd
-from daemon.local.api import START_S_MAX, LocalApi
-from daemon.machine import Machine
-from daemon.rpc.caller import Caller
+from daemon.node.config.sections import Config, HostConfig
+from daemon.node.errors import Refused
+from daemon.node.rpc.caller import Caller
+from daemon.server.fairwayd import Fairwayd
+from daemon.server.local.api import START_S_MAX, LocalApi
+from daemon.server.machine import Machine
 from proto import control_pb2 as control
 
 
@@ -37,7 +37,7 @@ class Entered(Fairwayd):
 def identity(monkeypatch: pytest.MonkeyPatch) -> object:
     """What is found on disk."""
     found = object()
-    monkeypatch.setattr("daemon.local.lost_identity.load_mended", lambda _folder: found)
+    monkeypatch.setattr("daemon.server.local.lost_identity.load_mended", lambda _folder: found)
     return found
 
 

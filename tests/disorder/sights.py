@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from daemon.ids import ALPHABET, LENGTH
+from daemon.node.ids import ALPHABET, LENGTH
 from lab import cgroups
 from lab.cluster import Lab
 from net.addresses import GATEWAY_ADDRESS

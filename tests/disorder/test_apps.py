@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.compose import project
-from daemon.deploying.checks import check_app
+from daemon.workloads.deploy.checks import check_app
 from proto import objects_pb2 as objects
 from tests.disorder import apps
 from tests.disorder.apps import Wanted, mark_of

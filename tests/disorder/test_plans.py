@@ -11,14 +11,14 @@ import pytest
 import trio
 from google.protobuf.message import Message
 
-from daemon.commands.jobs import plan_trigger
-from daemon.commands.rollouts import plan_steer
-from daemon.deploying.deploy import plan_deploy, plan_remove_app, plan_remove_service, plan_scale, plan_update_node
-from daemon.errors import Kind, Refused
-from daemon.lookup import find_service
-from daemon.rpc.errors import STATUS
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.errors import STATUS
+from daemon.state.lookup import find_service
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
+from daemon.workloads.commands.jobs import plan_trigger
+from daemon.workloads.commands.rollouts import plan_steer
+from daemon.workloads.deploy.plan import plan_deploy, plan_remove_app, plan_remove_service, plan_scale, plan_update_node
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder

@@ -17,9 +17,9 @@ import threading
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from daemon.identity.certificates import CertificateAuthority
-from daemon.identity.keys import new_private_key, private_key_pem
-from daemon.ingress.issuing import server_certificate
+from daemon.network.ingress.certificates.issuing import server_certificate
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.process import clock
 
 OWN = CertificateAuthority.create("of the tests", clock.unix_ms())

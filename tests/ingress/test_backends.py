@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from daemon.identity.certificates import certificate_pem
+from daemon.node.identity.certificates import certificate_pem
 from tests.ingress.authorities import OWN, own_pem
 from tests.ingress.edge import HOSTS, service
 

@@ -11,7 +11,7 @@ import pytest
 
 GIVE = """
 import os, sys
-from daemon.process.systemd import DescriptorStore
+from daemon.node.process.systemd import DescriptorStore
 store = DescriptorStore()
 for name in ("task.out", "task.err", "other.out"):
     source, target = os.pipe()
@@ -22,7 +22,7 @@ store.drop("other.out")
 """
 TAKE = """
 import os, sys
-from daemon.process.systemd import DescriptorStore
+from daemon.node.process.systemd import DescriptorStore
 store = DescriptorStore()
 print(*sorted(store.kept()))
 for name, file in sorted(store._kept.items()):
@@ -56,7 +56,7 @@ def test_what_a_daemon_gives_away_the_next_one_has(tmp_path: Path) -> None:
 
 
 def test_without_a_service_manager_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    from daemon.process.systemd import DescriptorStore
+    from daemon.node.process.systemd import DescriptorStore
 
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     monkeypatch.setenv("LISTEN_FDS", "1")

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.agent.task_volumes import runtime_mount
+from daemon.agent.tasks.volumes import runtime_mount
 from runtime.model import BindMount, LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from spec.volumes.options import mount_of

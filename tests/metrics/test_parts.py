@@ -10,12 +10,12 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.host import disk_calls
-from daemon.host.counters import block_devices, uplinks
-from daemon.host.neighbours import Neighbours
-from daemon.metrics.routes import route_metrics
-from daemon.observe.metrics import Registry, Sample, family
+from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.monitoring.metrics.routes import route_metrics
+from daemon.node.host import disk_calls
+from daemon.node.host.counters import block_devices, uplinks
+from daemon.node.host.other_programs import Neighbours
+from daemon.node.metrics import Registry, Sample, family
 from net.proxy.traffic import Counts
 from proto.doctor_pb2 import FINDING_LEVEL_WARNING
 

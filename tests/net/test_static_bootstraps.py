@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from daemon.ingress.sample_host import envoy_bootstraps
+from daemon.network.ingress.sample_host import envoy_bootstraps
 from net.proxy.model import ProxySettings
 from spec.app import read_app
 from spec.problems import Findings

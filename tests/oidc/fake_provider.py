@@ -10,7 +10,7 @@ from urllib.parse import unquote_plus
 import trio
 from joserfc import jwk, jws
 
-from daemon.oidc.web import REQUEST_S_MAX, Request
+from daemon.access.oidc.http import REQUEST_S_MAX, Request
 from proto.process import clock
 
 ISSUER = "https://login.test"
@@ -22,7 +22,7 @@ def new_key(key_id="one"):
 
 
 class FakeProvider:
-    """Has the `send` of `daemon.oidc.web.Web`."""
+    """Has the `send` of `daemon.access.oidc.http.Web`."""
 
     def __init__(self):
         self.key = new_key()

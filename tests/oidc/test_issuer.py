@@ -11,9 +11,9 @@ import trio
 import trio.testing
 from joserfc import jwk
 
-from daemon.errors import Kind, Refused
-from daemon.oidc.issuer import FRESH_S, REFETCH_S_MIN, REQUESTS_AT_ONCE_MAX, STALE_S_MAX, Issuer
-from daemon.oidc.web import REQUEST_S_MAX
+from daemon.access.oidc.http import REQUEST_S_MAX
+from daemon.access.oidc.issuer import FRESH_S, REFETCH_S_MIN, REQUESTS_AT_ONCE_MAX, STALE_S_MAX, Issuer
+from daemon.node.errors import Kind, Refused
 from proto.oidc_pb2 import OidcProvider
 from proto.process import clock
 from tests.oidc.fake_provider import CLIENT, ISSUER, FakeProvider, new_key

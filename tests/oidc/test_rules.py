@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.errors import Refused
-from daemon.oidc.claims import matches, matching_rules, mismatch
-from daemon.oidc.providers_plan import complete, plan_create_rule
+from daemon.access.oidc.claims import matches, matching_rules, mismatch
+from daemon.access.oidc.providers import complete, plan_create_rule
+from daemon.node.errors import Refused
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_VIEWER, Grant
 from proto.oidc_pb2 import OidcProvider, OidcRule

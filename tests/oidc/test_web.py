@@ -14,10 +14,10 @@ import trio
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from daemon.identity.certificates import CertificateAuthority
-from daemon.identity.keys import new_private_key, private_key_pem
-from daemon.oidc import web
-from daemon.oidc.web import BODY_BYTES_MAX, Request, Web
+from daemon.access.oidc import http as web
+from daemon.access.oidc.http import BODY_BYTES_MAX, Request, Web
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.process import clock
 from tests.simulated.contracts.signatures import assert_same_signatures
 from tests.simulated.world.web import SimulatedWeb

@@ -14,13 +14,14 @@ PARSERS = {"ip_address", "ip_network", "ip_interface", "IPv6Address", "IPv6Netwo
 # These read only what the parser has accepted before, or what the kernel, a provider or the program itself wrote.
 # Stored values may be older than the parser, so they must not be read strictly.
 NOT_USERS_INPUT = """
-daemon/addresses/hosts_plan.py daemon/agent/network_view.py daemon/commands/address_pools.py
-daemon/hooks/cloudflare.py daemon/hooks/hetzner.py daemon/host/discovery.py daemon/host/mdns.py
-daemon/identity/network_settings.py daemon/identity/own_address.py daemon/ingress/route_ca.py
-daemon/joining/join_plan.py daemon/orchestration/services/floating.py daemon/paths/rules_plan.py
-daemon/state/cluster_addresses.py daemon/state/cluster_networks.py daemon/state/host_listeners.py
-daemon/state/leases.py daemon/state/network_grants.py daemon/state/permissions.py daemon/tenancy/conflicts.py
-daemon/webhooks/reaching.py proto/process/sockets.py
+daemon/access/tenants/conflicts.py daemon/agent/network/plan.py
+daemon/leader/orchestration/services/floating_addresses.py daemon/network/addresses/dns_hosts.py
+daemon/network/addresses/hooks/cloudflare.py daemon/network/addresses/hooks/hetzner.py
+daemon/network/ingress/certificates/route_ca.py daemon/node/host/discovery.py daemon/node/host/mdns.py
+daemon/node/identity/network_settings.py daemon/node/identity/own_address.py daemon/node/outgoing.py
+daemon/operations/join/plan.py daemon/state/cluster_addresses.py daemon/state/cluster_networks.py
+daemon/state/host_listeners.py daemon/state/leases.py daemon/state/network_grants.py daemon/state/permissions.py
+daemon/state/site_rules.py daemon/workloads/commands/address_pools.py proto/process/sockets.py
 """
 
 

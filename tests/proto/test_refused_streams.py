@@ -10,7 +10,7 @@ import pytest
 import trio
 from google.protobuf.message import Message
 
-from daemon.rpc.relay import HOST, host_method, relay
+from daemon.node.rpc.relay import HOST, host_method, relay
 from proto import hands_pb2
 from proto.process import grpc_trio
 from proto.process.grpc_trio import call

@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from daemon.config.sections import ProxyConfig
-from daemon.identity.certificates import CertificateAuthority, certificate_pem
-from daemon.ingress.issuing import server_certificate, workload_identity
+from daemon.network.ingress.certificates.issuing import server_certificate, workload_identity
+from daemon.node.config.sections import ProxyConfig
+from daemon.node.identity.certificates import CertificateAuthority, certificate_pem
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.netlink.namespaces import within_namespace
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName, mesh_port, spiffe_id

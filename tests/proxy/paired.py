@@ -11,11 +11,11 @@ import functools
 import socket
 from collections.abc import Iterator
 
-from daemon.host.reach import Reach
-from daemon.host.view import HostView
-from daemon.identity.certificates import CertificateAuthority
-from daemon.ingress.issuing import workload_identity
-from daemon.ingress.proxy_view import ProxyView
+from daemon.network.ingress.certificates.issuing import workload_identity
+from daemon.network.ingress.plan import ProxyView
+from daemon.node.host.reachability import Reach
+from daemon.node.host.view import HostView
+from daemon.node.identity.certificates import CertificateAuthority
 from daemon.state.exports import entry_for, name_of
 from net.model import CROSSING_PORT, GATEWAY_PORT, MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy.model import INGRESS, ROUTES_OF, ROUTES_SUFFIX, ProxySettings, SecretName, mesh_port, spiffe_id

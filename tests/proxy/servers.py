@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 
-from daemon.ingress.issuing import server_certificate
+from daemon.network.ingress.certificates.issuing import server_certificate
 from proto.process import clock
 
 METHOD = "/test.Echo/Say"

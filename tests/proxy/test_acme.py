@@ -25,9 +25,9 @@ from acme.client import _renewal_info_path_component
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from daemon.errors import Refused
-from daemon.identity.keys import new_private_key, private_key_pem
-from daemon.ingress import acme_client
+from daemon.network.ingress.certificates import acme_client
+from daemon.node.errors import Refused
+from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.http_pb2 import CHALLENGE_KIND_DNS, Issuer
 from proto.process import clock
 from tests.ingress.authorities import OWN, TRUST_OWN, own_pem

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from daemon.identity.certificates import certificate_pem
+from daemon.node.identity.certificates import certificate_pem
 from tests.ingress.authorities import own_pem
 from tests.net.world import wait_until
 from tests.proxy.echo import Echo, read_fields

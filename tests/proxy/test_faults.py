@@ -8,8 +8,8 @@ from http.client import HTTPException
 
 import pytest
 
-from daemon.ingress.sample_host import sample_services
-from daemon.ingress.validating import first_problem
+from daemon.network.ingress.sample_host import sample_services
+from daemon.network.ingress.validation import first_problem
 from net.proxy import proxy
 from net.proxy.faults import ProxyPlanner
 from net.proxy.proxy import NotAccepted, Proxy

@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from joserfc import jwk, jwt
 
-from daemon.errors import Refused
-from daemon.identity.keys import new_private_key, private_key_pem
-from daemon.key_sets.keeper import ANSWER_BYTES_MAX, check_with_envoy, fetch_keys
+from daemon.network.ingress.jwt_keys.controller import ANSWER_BYTES_MAX, check_with_envoy, fetch_keys
+from daemon.node.errors import Refused
+from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.http_pb2 import JwtAuth
 from proto.process import clock
 from spec.http.auth import key_set_name

@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from bench.programs import wait
-from daemon.host.conditions import PROXY_MEMORY
-from daemon.ingress.traffic import Traffic
+from daemon.network.ingress.traffic import Traffic
+from daemon.node.host.conditions import PROXY_MEMORY
 from net.errors import NetworkError
 from net.proxy import memory
 from net.proxy.proxy import Proxy
@@ -61,7 +61,7 @@ def unfinished_requests(lone):
 
 
 def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, monkeypatch):
-    monkeypatch.setattr("daemon.ingress.traffic.SAMPLE_INTERVAL_S", 1e-6)
+    monkeypatch.setattr("daemon.network.ingress.traffic.SAMPLE_INTERVAL_S", 1e-6)
     settings, reported = {"memory_bytes_max": 32 * MIB}, {}
     own.serve({}, settings=settings)
     traffic = Traffic(own.settings, SimpleNamespace(conditions=reported.__setitem__))

@@ -10,7 +10,7 @@ import h2.connection
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-from daemon.config.sections import ProxyConfig
+from daemon.node.config.sections import ProxyConfig
 from net.proxy.model import ProxySettings
 from tests.proxy.echo import Echo
 from tests.proxy.servers import METHOD, grpc_server

@@ -85,7 +85,9 @@ def test_an_old_majority_that_runs_after_all_follows_the_recovered_member(tmp_pa
                 return all(names(cluster.hosts[one].member) == names(recovered) for one in others)
 
             with trio.fail_after(60):
-                while not followed():  # as the daemon's leader does, again and again (daemon/leader/voters.py)
+                while (
+                    not followed()
+                ):  # as the daemon's leader does, again and again (daemon/leader/voters/controller.py)
                     if recovered.status().role == "leader":
                         for one in others:
                             with contextlib.suppress(NotServed):

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.agent.load_agent import LoadAgent
+from daemon.agent.load.agent import LoadAgent
 from daemon.agent.reports import Reports
-from daemon.chaos.on_host import HostFaults
-from daemon.host.view import HostView
+from daemon.node.host.view import HostView
+from daemon.operations.chaos.agent import HostFaults
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import HoldFaultRequest, TaskFault

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.alerts.states import is_news, is_open
+from daemon.monitoring.alerts.states import is_news, is_open
 from proto.alerts_pb2 import Alert
 from tests.simulated.world.cluster import Cluster
 

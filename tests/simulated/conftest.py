@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.webhooks import http
+from daemon.monitoring.webhooks import http
 from tests.simulated.receivers import Receivers
 from tests.simulated.world.cluster import STORY_LINES_MAX, Cluster, simulated_cluster
 from tests.simulated.world.regions import World, simulated_world

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from daemon.identity.tls import NO_CHECK_TIME
+from daemon.node.identity.tls import NO_CHECK_TIME
 from proto.rules.scraping import METRICS_NAME
 from tests.simulated.access.accounts import create_token
 from tests.simulated.world.cluster import Cluster

@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from daemon.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import Answer
 
 
 class Receivers:

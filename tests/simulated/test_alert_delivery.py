@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from daemon.leader.loops import Failure
-from daemon.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import Answer
 from proto.webhooks_pb2 import Notice, Webhook
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.receivers import Receivers, create

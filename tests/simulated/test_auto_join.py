@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.config.sections import JoinConfig
-from daemon.paths.tunnel_agent import TunnelAgent
+from daemon.network.sites.agent import TunnelAgent
+from daemon.node.config.sections import JoinConfig
 from proto import objects_pb2 as objects
 from tests.simulated.volumes import Data, compose
 from tests.simulated.world.cluster import Cluster

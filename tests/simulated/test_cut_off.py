@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from daemon.config.sections import TimingConfig, ZoneTimingConfig
+from daemon.node.config.sections import TimingConfig, ZoneTimingConfig
 from proto import objects_pb2 as objects
 from tests.simulated.site import running
 from tests.simulated.volumes import image as image_volume

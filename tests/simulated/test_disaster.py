@@ -7,8 +7,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from daemon.config.sections import BackupConfig, TimingConfig
-from daemon.identity.certificates import NODE_LIFETIME_DAYS
+from daemon.node.config.sections import BackupConfig, TimingConfig
+from daemon.node.identity.certificates import NODE_LIFETIME_DAYS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster

@@ -19,11 +19,11 @@ from typing import NamedTuple
 import grpc
 import pytest
 
-from daemon.config.settings import proxy_settings
-from daemon.errors import Refused
-from daemon.ingress import validating
-from daemon.ingress.sample_host import sample_proxy, sample_services
-from daemon.key_sets import keeper as key_sets
+from daemon.network.ingress import validation
+from daemon.network.ingress.jwt_keys import controller as key_sets
+from daemon.network.ingress.sample_host import sample_proxy, sample_services
+from daemon.node.config.settings import proxy_settings
+from daemon.node.errors import Refused
 from net.model import DesiredNetwork
 from net.proxy.model import ProxySettings
 from net.proxy.plan import Configuration, plan
@@ -88,7 +88,7 @@ class Trial:
         self._proxy: Configuration | None = None
         self._round = 0
         patch.setattr(SimulatedProxy, "apply", lambda _, wanted: setattr(self, "_proxy", wanted))
-        patch.setattr(validating, "refusal", lambda desired, settings: plan(desired, settings) and "")
+        patch.setattr(validation, "refusal", lambda desired, settings: plan(desired, settings) and "")
         patch.setattr(key_sets, "fetch_keys", _no_keys)
         for fake, instead in NOT_SIMULATED.items():
             patch.setattr(f"tests.simulated.world.{fake}.NotImplementedError", instead, raising=False)

@@ -24,7 +24,7 @@ def world(monkeypatch, make_world):
         shutil.rmtree(folder)
         folder.mkdir()
 
-    monkeypatch.setattr("daemon.ingress.proxy_agent.unmount", unmount)
+    monkeypatch.setattr("daemon.network.ingress.agent.unmount", unmount)
     made = make_world(eu=1, us=1, ap=1)
     made.links.slow_down(made["ap"].hosts[0], 0.1)
     made.pair_all()

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from daemon.history import gathering
-from daemon.history.archive import Archive
+from daemon.monitoring.history import gathering
+from daemon.monitoring.history.archive import Archive
 from proto.objects_pb2 import App
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.site import APP, WEB

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from daemon.host.conditions import CONTAINERD, FAILING, READ_ONLY
+from daemon.node.host.conditions import CONTAINERD, FAILING, READ_ONLY
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host

@@ -12,9 +12,9 @@ import pytest
 from cli.progress import rollouts as following
 from cli.progress import settling
 from cli.progress.stages import Line, Progress
-from daemon.agent import task_runner
+from daemon.agent.tasks import runner as task_runner
 from daemon.leader.loops import Failure
-from daemon.orchestration.services import replicas, rollout
+from daemon.leader.orchestration.services import replicas, rollout
 from daemon.state import budget, dependencies
 from proto import objects_pb2 as objects
 from tests.simulated.judge import convergence

@@ -23,7 +23,7 @@ def test_images_go_ahead_only_to_voters_and_to_hosts_with_tasks_to_update(
     make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("daemon.state.images.EVERYWHERE_HOSTS_MAX", 3)
-    monkeypatch.setattr("daemon.leader.host_state_plan.HOLDERS_TOLD_MAX", 1)
+    monkeypatch.setattr("daemon.leader.distribution.host_state.HOLDERS_TOLD_MAX", 1)
     cluster = make_cluster(hosts=1, workers=4)
     cluster.fairway("node", "cordon", "host-1")
     cluster.load_image()
@@ -54,7 +54,7 @@ def test_a_host_joins_a_full_cluster_once_its_pool_has_grown(
     make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "daemon.identity.address_pools.CANDIDATES", [(IPv4Network("10.9.0.0/23"), IPv4Network("10.9.2.0/24"))]
+        "daemon.node.identity.address_pools.CANDIDATES", [(IPv4Network("10.9.0.0/23"), IPv4Network("10.9.2.0/24"))]
     )
     cluster = make_cluster(hosts=1)
     first, token = cluster.hosts[0], cluster.json("token", "create", "--role", "worker")["text"]
@@ -103,7 +103,7 @@ def test_lists_are_the_same_in_pages_and_can_be_summarised(cluster: Cluster, mon
     cluster.fairway("rm", "stuck")
 
     monkeypatch.setattr("cli.commands.doctor.HOSTS_MAX", 2)
-    monkeypatch.setattr("daemon.doctor.consultation.KEPT_CHANNELS_MAX", 2)
+    monkeypatch.setattr("daemon.monitoring.doctor.cluster_check.KEPT_CHANNELS_MAX", 2)
     assert "2 hosts answered.\n1 more were judged" in cluster.fairway("doctor", ok=False).stdout
     assert "3 hosts answered." in cluster.fairway("doctor", "--all-hosts", ok=False).stdout
 

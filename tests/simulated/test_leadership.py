@@ -8,11 +8,11 @@ import grpc
 import pytest
 import trio
 
-from daemon import cluster_host
-from daemon.api.leader_proxy import ELECTION_S_MAX
-from daemon.assembly.feature import Feature
-from daemon.assembly.features import FEATURES
 from daemon.leader.loops import Loop
+from daemon.server import cluster_host
+from daemon.server.api.leader_proxy import ELECTION_S_MAX
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.features import FEATURES
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster

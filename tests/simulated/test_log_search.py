@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from cli.failure import EXIT_FAILED, EXIT_USAGE
-from daemon.api import log_relay
-from daemon.api.host import tasks as host_tasks
+from daemon.server.api import log_relay
+from daemon.server.api.host import tasks as host_tasks
 from runtime.logs.scan import Scan, Step
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.world.cluster import IMAGE, Cluster

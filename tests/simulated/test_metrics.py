@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from cli import prometheus
-from daemon.config.sections import MetricsConfig, NetworkConfig
-from daemon.identity import certificates
-from daemon.metrics import scrapers, server
-from daemon.usage.collector import INTERVAL_S
-from daemon.usage.samples import Slot, UsageSample
+from daemon.agent.usage.collector import INTERVAL_S
+from daemon.agent.usage.samples import Slot, UsageSample
+from daemon.monitoring.metrics import scrapers, server
+from daemon.node.config.sections import MetricsConfig, NetworkConfig
+from daemon.node.identity import certificates
 from proto.rules.scraping import CLUSTER_WIDE, HOSTS_PATH, SERVICES_PATH
 from tests.simulated.access.accounts import add_account, add_tenant, grant, pem_of
 from tests.simulated.metrics_port import exchange, get, viewer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.config.sections import TimingConfig
+from daemon.node.config.sections import TimingConfig
 from tests.simulated.site import APP, WEB, deploy_site
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host

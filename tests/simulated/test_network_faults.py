@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from daemon.host import safe_values
-from daemon.ingress import validating
+from daemon.network.ingress import validation
+from daemon.node.host import safe_values
 from net.dns.docker_names import DockerNames
 from net.firewall import policy_sets, rules
 from net.proxy import mesh, routes
@@ -87,7 +87,7 @@ def proxies(monkeypatch: pytest.MonkeyPatch) -> dict[Host, Configuration]:
     """What each host has given Envoy. All real planners run."""
     given: dict[Host, Configuration] = {}
     monkeypatch.setattr(SimulatedProxy, "apply", lambda proxy, wanted: given.update({proxy._host: wanted}))
-    monkeypatch.setattr(validating, "refusal", lambda desired, settings: plan(desired, settings) and "")
+    monkeypatch.setattr(validation, "refusal", lambda desired, settings: plan(desired, settings) and "")
     monkeypatch.setattr(network, "PLANS_TABLE", True)
     return given
 
@@ -148,7 +148,7 @@ def test_other_apps_deploy_restart_and_survive_a_reboot(proxies, single: Cluster
 
 
 def test_what_a_planner_fails_on_is_refused_with_its_line(proxies, single: Cluster, monkeypatch) -> None:
-    monkeypatch.setattr(validating.logger, "disabled", True)  # it logs the traceback
+    monkeypatch.setattr(validation.logger, "disabled", True)  # it logs the traceback
     single.load_image()
     file = single.folder / "compose.yaml"
     file.write_text(app("odd", 8082))

@@ -119,7 +119,7 @@ def test_context_reaches_the_cluster_through_another_host_after_a_power_cut(clus
 
 
 def test_a_signal_for_too_many_tasks_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("daemon.api.control.task_access.TASKS_SIGNALLED_MAX", 1)
+    monkeypatch.setattr("daemon.server.api.control.task_access.TASKS_SIGNALLED_MAX", 1)
     cluster.deploy(WEB + "    deploy: {replicas: 2}\n")
     assert "at most 1;" in cluster.fairway("signal", "web", "--signal", "CONT", ok=False).stderr
 

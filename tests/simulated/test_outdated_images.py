@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from daemon.pulling import updates
+from daemon.workloads.images import updates
 from proto.alerts_pb2 import Alert
 from runtime.images.manifests import INDEX_TYPES, digest_of, host_architecture
 from tests.simulated.access.images import Registries, Registry, compose

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cli.failure import EXIT_TIMED_OUT
-from daemon.host.conditions import DISK, barring
+from daemon.node.host.conditions import DISK, barring
 from proto import objects_pb2 as objects
 from tests.simulated.site import APP, WEB, running
 from tests.simulated.world.cluster import Cluster

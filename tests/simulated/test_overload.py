@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cli.transport.call_errors import refusal_code
-from daemon.config.sections import TimingConfig
+from daemon.node.config.sections import TimingConfig
 from proto import control_pb2 as control
 from proto.objects_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
 from proto.rules.metadata import TOO_FAST
@@ -23,8 +23,8 @@ FLOATING = "198.18.9.9"
 
 @pytest.fixture
 def large(make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    monkeypatch.setattr("daemon.rpc.pulses.HEARTBEATS_PER_SECOND", 2)
-    monkeypatch.setattr("daemon.leader.liveness_plan.HOLD_HOSTS_MIN", 6)
+    monkeypatch.setattr("daemon.node.rpc.heartbeats.HEARTBEATS_PER_SECOND", 2)
+    monkeypatch.setattr("daemon.leader.liveness.plan.HOLD_HOSTS_MIN", 6)
     cluster = make_cluster(hosts=1, workers=5, timing=TimingConfig(host_hold_s=HOLD_S))
     deploy_site(cluster)
     cluster.sleep(HEARTBEAT_S)

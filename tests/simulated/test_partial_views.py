@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from daemon.config.sections import TimingConfig
-from daemon.host.view import HostView
+from daemon.node.config.sections import TimingConfig
+from daemon.node.host.view import HostView
 from proto.host_pb2 import HostState
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.kernel.traffic import Load

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from cli.failure import EXIT_TASKS_FAILED
-from daemon.leader.faults_plan import BLOCKING_PLANNERS
+from daemon.leader.faults.plan import BLOCKING_PLANNERS
 from proto.faults_pb2 import PlannerFault
 from proto.objects_pb2 import Task
 from proto.rules.scraping import SERVICES_PATH
@@ -22,7 +22,7 @@ from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.injection import break_planner
 
 SHOP, ODD = "shop/web", "odd/web"
-ORCHESTRATION = "daemon.orchestration"
+ORCHESTRATION = "daemon.leader.orchestration"
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1}}
 
 
@@ -41,8 +41,8 @@ CASES = {
     "schedules of jobs": Case("orchestrator", f"{ORCHESTRATION}.plan.plan_job", subject="odd/nightly"),
     "placement": Case("orchestrator", f"{ORCHESTRATION}.placement.queue.assign"),
     "unused networks": Case("orchestrator", f"{ORCHESTRATION}.services.removal._versions", subject="odd"),
-    "frontends": Case("distribution", "daemon.leader.host_state_plan.frontend_of"),
-    "endpoints": Case("distribution", "daemon.leader.host_state_plan.endpoint_of"),
+    "frontends": Case("distribution", "daemon.leader.distribution.host_state.frontend_of"),
+    "endpoints": Case("distribution", "daemon.leader.distribution.host_state.endpoint_of"),
     "channels": Case("distribution", "daemon.leader.distribution.channels._service"),
     "volume placement": Case(
         "orchestrator", f"{ORCHESTRATION}.placement.volumes.VolumePlacement._waits", volume=COPIED, subject="odd/data"
@@ -52,7 +52,7 @@ CASES = {
     ),
     "schedules of backups": Case(
         "backup schedules",
-        "daemon.data_backup.runs_plan._next_moment",
+        "daemon.operations.backup.data.plan._next_moment",
         volume={"x-fairway": {"backup": {"to": "offsite", "schedule": "0 3 1 1 *"}}},
         subject="odd/data",
     ),
@@ -60,21 +60,25 @@ CASES = {
         "autoscaling", "daemon.leader.autoscaler.loads_of", {"autoscale": {"min": 1, "max": 2, "connections": 100}}
     ),
     "balancing by load": Case(
-        "load balancing", "daemon.leader.load_weights_plan._base", {"balance": {"policy": "least-loaded"}}
+        "load balancing", "daemon.leader.load_weights.plan._base", {"balance": {"policy": "least-loaded"}}
     ),
-    "alerts": Case("alerts", "daemon.alerts.problems_plan._of_service"),
+    "alerts": Case("alerts", "daemon.monitoring.alerts.object_problems._of_service"),
     "alert rules on hosts": Case(
-        "alert rules", "daemon.alerts.symptoms_plan._beyond", {"alerts": {"rules": [{"name": "busy", "cpu": "90%"}]}}
+        "alert rules",
+        "daemon.monitoring.alerts.host_problems._beyond",
+        {"alerts": {"rules": [{"name": "busy", "cpu": "90%"}]}},
     ),
     "log alerts": Case(
-        "log alerts", "daemon.alerts.log_watch.LogWatch._read", {"alerts": {"rules": [{"name": "bad", "log": "panic"}]}}
+        "log alerts",
+        "daemon.monitoring.alerts.log_watch.LogWatch._read",
+        {"alerts": {"rules": [{"name": "bad", "log": "panic"}]}},
     ),
     "scraping": Case(
         "scraping",
-        "daemon.agent.scraping._fetch",
+        "daemon.agent.load.scraping._fetch",
         {"autoscale": {"min": 1, "max": 2, "metric": {"port": 8000, "name": "queue", "target": 5}}},
     ),
-    "service discovery": Case("service discovery", "daemon.metrics.discovery._targets_of"),
+    "service discovery": Case("service discovery", "daemon.monitoring.metrics.discovery._targets_of"),
 }
 
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from daemon.ingress.leading import IngressKeeper
-from daemon.ingress.order_shares import Limited
+from daemon.network.ingress.certificates.controller import IngressKeeper
+from daemon.network.ingress.certificates.order_shares import Limited
 from proto.http_pb2 import Certificate, Issuer
 from tests.ingress.pem_files import MIDDLE, make
 from tests.simulated.access.examples import stop_at_the_hosts

@@ -7,10 +7,11 @@ import json
 import pytest
 from joserfc import jwk
 
-from daemon import http_client
-from daemon.ingress import auth_plan, validating
-from daemon.ingress.proxy_agent import ProxyAgent
-from daemon.key_sets import keeper
+from daemon.network.ingress import auth
+from daemon.network.ingress import validation as validating
+from daemon.network.ingress.agent import ProxyAgent
+from daemon.network.ingress.jwt_keys import controller as keeper
+from daemon.node import http_client
 from daemon.state import address_guards
 from net.proxy import validation
 from net.proxy.model import DesiredProxy
@@ -60,7 +61,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(address_guards, "reaches_this_host", lambda address: address == "127.0.0.1")
     monkeypatch.setattr(validation, "refusal", lambda *_: "")
     monkeypatch.setattr(validating, "refusal", lambda *_: "")
-    monkeypatch.setattr(auth_plan, "STALE_MS_MAX", 60_000)
+    monkeypatch.setattr(auth, "STALE_MS_MAX", 60_000)
     return made
 
 

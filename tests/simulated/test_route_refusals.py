@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from daemon.ingress import validating
-from daemon.ingress.proxy_agent import ProxyAgent
+from daemon.network.ingress import validation
+from daemon.network.ingress.agent import ProxyAgent
 from tests.simulated.world.cluster import IMAGE
 
 APP = """name: {name}
@@ -37,7 +37,7 @@ def test_a_refusal_names_the_file_and_line_of_its_route(monkeypatch, make_cluste
         return "no" if any("bad.test" in route.hosts for each in desired.services for route in each.http.routes) else ""
 
     monkeypatch.setattr(ProxyAgent, "_configure", lambda agent, wanted: None)
-    monkeypatch.setattr(validating, "refusal", refusal)
+    monkeypatch.setattr(validation, "refusal", refusal)
     cluster = make_cluster(hosts=3)
     cluster.load_image()
     cluster.deploy(APP.format(image=IMAGE, name="first", label="a.test", host="b.test"), "--detach")

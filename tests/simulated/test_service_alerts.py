@@ -10,9 +10,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from daemon.config.sections import BackupConfig
-from daemon.errors import Refused
-from daemon.ingress.traffic import Traffic
+from daemon.network.ingress.traffic import Traffic
+from daemon.node.config.sections import BackupConfig
+from daemon.node.errors import Refused
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, Alert
 from proto.http_pb2 import RouteTraffic
 from tests.simulated.access.accounts import add_account, add_tenant, grant
@@ -234,7 +234,9 @@ def test_silences_end_and_need_the_right_role(cluster: Cluster) -> None:
 
 def test_certificate_that_is_not_issued(monkeypatch: pytest.MonkeyPatch, make_cluster: MakeCluster) -> None:
     stop_at_the_hosts(monkeypatch)
-    monkeypatch.setattr("daemon.ingress.acme_client.order", Mock(side_effect=Refused("too many requests")))
+    monkeypatch.setattr(
+        "daemon.network.ingress.certificates.acme_client.order", Mock(side_effect=Refused("too many requests"))
+    )
     cluster = make_cluster(hosts=1)
     watch = Watch(cluster)
     cluster.load_image()

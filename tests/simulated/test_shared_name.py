@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from proto.regions_pb2 import Region
 from tests.simulated.world.regions import World
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.config.sections import TimingConfig
+from daemon.node.config.sections import TimingConfig
 from proto import objects_pb2 as objects
 from tests.simulated.site import APP, REPLICAS, WEB, deploy_site, running
 from tests.simulated.world.cluster import Cluster

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from ruamel.yaml import YAML
 
-from daemon.config.file import load
+from daemon.node.config.file import load
 from proto import objects_pb2 as objects
 from proto.rules.paths import is_stretched
 from tests.simulated.site import APP, WEB, running

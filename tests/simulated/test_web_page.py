@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.ingress.proxy_agent import ProxyAgent
+from daemon.network.ingress.agent import ProxyAgent
 from tests.simulated.world.machine import SimulatedMachine
 
 

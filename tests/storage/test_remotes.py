@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from daemon.deploying.compose_level import says_storage
-from daemon.deploying.diff import spec_changes
-from daemon.deploying.permission_checks import permission_warnings
 from daemon.state.permissions import asks
+from daemon.workloads.deploy.compose_level import says_storage
+from daemon.workloads.deploy.diff import spec_changes
+from daemon.workloads.deploy.permission_checks import permission_warnings
 from proto.control_pb2 import AppSpec
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS

@@ -38,19 +38,19 @@ _EDITS = {
             '    Kind(objects.Tenant, "tenants"',
         )
     ],
-    "daemon/commands/services.py": [
+    "daemon/workloads/commands/services.py": [
         (
             "    after.spec.replicas = replicas\n",
             '    after.spec.replicas = replicas\n    after.scaled_by = f"build {0}"\n'.replace("{0}", VERSION),
         )
     ],
-    "daemon/leader/feature_level.py": [
+    "daemon/leader/feature_level/controller.py": [
         ("    if not may_rise", "    await _give_notice(writer)\n    if not may_rise"),
         ("    return level_of(store) < FEATURE_LEVEL", "    return True"),
         (
             "async def raise_feature_level",
             "async def _give_notice(writer: Writer) -> None:\n"
-            "    from daemon.errors import Refused\n"
+            "    from daemon.node.errors import Refused\n"
             "    from proto import objects_pb2 as objects\n"
             "    from raft.transaction import TransactionBuilder\n\n"
             '    notice = objects.FutureNotice(meta=objects.Meta(id="n", name="n"), text="all understand this")\n'

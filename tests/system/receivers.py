@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.daemon.webhooks import servers
+from tests.daemon.monitoring.webhooks import servers
 from tests.system.cluster import Cluster
 
 Heard = Callable[[str], list[str]]

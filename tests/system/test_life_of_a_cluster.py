@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import NODE_LIFETIME_DAYS
-from daemon.identity.identity import Identity
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import NODE_LIFETIME_DAYS
+from daemon.node.identity.identity import Identity
 from lab import formation, images
 from lab.host import program_folder
 from lab.layout import both_addresses

@@ -214,7 +214,7 @@ def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_p
             connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=30))
             connection.sendall(b"x")
             assert connection.recv(1) == b"x"
-        # Through a pipe: see test_hands.py.
+        # Through a pipe: see test_task_access.py.
         clients.append(Terminal(cluster, "cp", "-q", str(tmp_path / "large"), f"{box}:/tmp", host=elsewhere))
         cluster.wait(lambda: ".fairway-" in run_in_task(cluster, box, "ls", "-A", "/tmp"), "the copy goes on")
         cluster.wait(lambda: len(processes_with(f"9{mark}")) >= 4, "what they started runs")

@@ -12,8 +12,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from daemon.upgrade.package import BUILD_IN_PACKAGE
-from daemon.upgrade.versions import FOLDER
+from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
+from daemon.operations.upgrade.versions import FOLDER
 from lab import formation
 from proto.formats.packages import signed_text
 from raft.features import FEATURE_LEVEL

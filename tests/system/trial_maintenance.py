@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.failure import EXIT_PAUSED
-from daemon.maintenance import steps_plan as steps
+from daemon.operations.maintenance import steps
 from lab.cluster import Lab
 from proto.maintenance_pb2 import MaintenanceStep
 from spec.maintenance.runs import step_text
@@ -54,7 +54,7 @@ def test_five_hosts_in_three_zones(tmp_path: Path) -> None:
 def stoppable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     build = tmp_path_factory.mktemp("build")
     shutil.copytree(ROOT / "daemon", build / "daemon")
-    with (build / "daemon/maintenance/leading.py").open("a") as file:
+    with (build / "daemon/operations/maintenance/controller.py").open("a") as file:
         file.write(STANDING_STILL)
     with Lab.make(unique_name(), 3, build=build) as lab:
         cluster = Cluster(lab, build)

@@ -9,7 +9,7 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 
-from daemon.config.sections import Config
+from daemon.node.config.sections import Config
 from lab import cgroups
 from tests.system.cluster import Cluster
 

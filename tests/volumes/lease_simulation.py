@@ -12,11 +12,11 @@ import random
 from collections import Counter
 from collections.abc import Callable
 
+from daemon.agent.volumes.leases import LeasePlan
+from daemon.agent.volumes.promises import Promises
+from daemon.leader.reports.volumes import merge_report
 from daemon.leader.volume_leases import DRIFT, MARGIN_S, VolumeLeases
-from daemon.leader.volume_report_plan import merge_report
 from daemon.state import claims
-from daemon.volumes.lease_plan import LeasePlan
-from daemon.volumes.promises import Promises
 from proto import objects_pb2 as objects
 from proto.nodes_pb2 import DaemonLife
 from proto.storage_pb2 import Claim, VolumeReport

@@ -10,9 +10,9 @@ from collections import Counter
 
 import pytest
 
-from daemon.leader.volume_report_plan import merge_report
+from daemon.agent.volumes.leases import LeasePlan
+from daemon.leader.reports.volumes import merge_report
 from daemon.state.claims import copy_on
-from daemon.volumes.lease_plan import LeasePlan
 from proto.storage_pb2 import Claim, RenewClaimsReply, RenewClaimsRequest, VolumeReport
 from storage import holds
 from tests.volumes.lease_simulation import ID, LEADER, Disorder, World

@@ -1,4 +1,4 @@
-"""The process that a voter starts for `fairway ui enable`. daemon/web_page/process.py is the other end."""
+"""The process that a voter starts for `fairway ui enable`. daemon/server/web_page/process.py is the other end."""
 
 from __future__ import annotations
 

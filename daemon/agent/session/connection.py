@@ -19,11 +19,11 @@ from typing import Protocol
 import grpc
 import trio
 
-from daemon.agent.session.lines import BROKEN, Line
-from daemon.errors import Refused
-from daemon.rpc import pulses
-from daemon.rpc.errors import is_removal
-from daemon.rpc.peers import Peers
+from daemon.agent.session.transport import BROKEN, Line
+from daemon.node.errors import Refused
+from daemon.node.rpc import heartbeats
+from daemon.node.rpc.errors import is_removal
+from daemon.node.rpc.peers import Peers
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
 from proto.process import beat
 from proto.process.grpc_trio import call
@@ -141,7 +141,7 @@ class LeaderConnection:
 
     @property
     def _silence_s_max(self) -> float:
-        return max(self._configured_silence_ms_max, pulses.SILENCE_HEARTBEATS_MAX * self._lengthened_ms) / 1000
+        return max(self._configured_silence_ms_max, heartbeats.SILENCE_HEARTBEATS_MAX * self._lengthened_ms) / 1000
 
     def _longer(self, heartbeat_ms: int) -> int:
         return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
@@ -151,7 +151,7 @@ class LeaderConnection:
         failures = 0
         while True:
             if not self._told:
-                self._lengthened_ms = self._longer(pulses.lengthened_heartbeat_ms(self._host_count()))
+                self._lengthened_ms = self._longer(heartbeats.lengthened_heartbeat_ms(self._host_count()))
             leader = await self._find()
             self._fell_silent = False
             opened = leader is not None and await self._session(leader)
@@ -333,11 +333,11 @@ class LeaderConnection:
         if not session.pulse_key or sent_s < session.pulses_from_s:
             return False
         session.pulse_number += 1
-        pulse = pulses.Pulse(session.pulse_number, session.sequence, session.instruction_count)
-        data = pulses.write_pulse(session.pulse_key, self._node_id, pulse)
+        pulse = heartbeats.Pulse(session.pulse_number, session.sequence, session.instruction_count)
+        data = heartbeats.write_pulse(session.pulse_key, self._node_id, pulse)
         unacknowledged = bool(session.sent_s)
         answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
-        answer = pulses.read_answer(session.pulse_key, answered or b"")
+        answer = heartbeats.read_answer(session.pulse_key, answered or b"")
         if answer is None or answer.number != pulse.number:
             if unacknowledged or session.instruction_count != pulse.instruction_count:
                 return False  # it has crossed a message on the stream, which says nothing of its path

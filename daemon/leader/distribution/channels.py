@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import TypeVar
 
-from daemon.host.policies import policy_of_service, policy_value
 from daemon.leader.distribution.scopes import Channel
 from daemon.leader.planner_names import DISTRIBUTION
+from daemon.node.host.policies import policy_of_service, policy_value
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from daemon.state.routes import serves_ingress
 from daemon.state.task_spec import spec_of

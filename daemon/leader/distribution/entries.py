@@ -30,7 +30,7 @@ def digest_entry(part: str, digest: int) -> Entries:
 
 
 class Parts:
-    """The entries of each part (daemon/host/parts.py), and a digest that depends on nothing but them."""
+    """The entries of each part (daemon/node/host/state_parts.py), and a digest that depends on nothing but them."""
 
     def __init__(self) -> None:
         self._entries: dict[str, Entries] = {}

@@ -10,13 +10,13 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from daemon.host.parts import COMMON_PARTS, endpoints_part, kind_of, part_of
 from daemon.leader.distribution import channels
 from daemon.leader.distribution.confirmations import COMMON, Confirmations
 from daemon.leader.distribution.entries import Entries, Parts, digest_entry, entries_of, removal
+from daemon.leader.distribution.host_state import Deltas, HostStates
 from daemon.leader.distribution.scopes import Channel, Scopes
-from daemon.leader.host_state_plan import Deltas, HostStates
-from daemon.leader.liveness_plan import host_is_up
+from daemon.leader.liveness.plan import host_is_up
+from daemon.node.host.state_parts import COMMON_PARTS, endpoints_part, kind_of, part_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from proto.process.fault_boundary import FaultBoundary

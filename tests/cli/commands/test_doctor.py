@@ -9,9 +9,9 @@ import pytest
 
 from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
-from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.host.known_holes import known_holes
-from daemon.host.neighbours import Neighbours
+from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.vulnerabilities import known_holes
 from net.neighbours.programs import Program
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor

@@ -8,8 +8,8 @@ import trio
 import trio.testing
 
 from daemon.agent.task_failure import TaskFailure
-from daemon.agent.task_runner import Readiness
-from daemon.agent.task_volumes import FenceKill
+from daemon.agent.tasks.runner import Readiness
+from daemon.agent.tasks.volumes import FenceKill
 from proto import objects_pb2 as objects
 from runtime.model import ObservedContainer
 

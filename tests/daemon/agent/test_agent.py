@@ -11,7 +11,7 @@ import trio.testing
 
 from daemon.agent.agent import OLDER_REFUSED_S, Agent
 from daemon.agent.reports import Reports
-from daemon.host.view import HostView
+from daemon.node.host.view import HostView
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from runtime.model import ObservedContainer

@@ -10,12 +10,12 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.image_agent import ImageAgent
-from daemon.agent.image_sources import ImageSources
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.images.sources import ImageSources
 from daemon.agent.reports import Reports
 from daemon.agent.task_failure import TaskFailure
-from daemon.host.disk_space import Room
-from daemon.host.view import HostView
+from daemon.node.host.disk_space import Room
+from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from runtime.images.unpack import LayerProgress

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.agent.init_tasks import spec_of
+from daemon.agent.tasks.init_tasks import spec_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from runtime.logs import ids as log_ids

@@ -10,8 +10,8 @@ import trio
 import trio.testing
 
 from daemon.agent import project_file_access as access
-from daemon.errors import Kind, Refused
-from daemon.pulling.blob_sending import BlobSending
+from daemon.node.errors import Kind, Refused
+from daemon.workloads.images.blob_sending import BlobSending
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import image_name

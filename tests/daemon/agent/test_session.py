@@ -12,11 +12,11 @@ import trio.testing
 
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
-from daemon.agent.session.lines import OwnLine
+from daemon.agent.session.transport import OwnLine
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
-from daemon.rpc import pulses
-from daemon.rpc.peers import Peers
+from daemon.node.rpc import heartbeats
+from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport
 from raft.transaction import TransactionBuilder
@@ -164,7 +164,7 @@ def test_a_pulse_counts_once_and_only_with_the_key_of_its_session() -> None:
         world.datagrams_pass = False
         await trio.sleep(0.6)
         held = world.pulses[-1]
-        forged = pulses.write_pulse(bytes(pulses.KEY_BYTES), NODE, pulses.Pulse(99, 2, 2))
+        forged = heartbeats.write_pulse(bytes(heartbeats.KEY_BYTES), NODE, heartbeats.Pulse(99, 2, 2))
         damaged = [held[:at] + bytes([held[at] ^ 1]) + held[at + 1 :] for at in range(len(held))]
         for wrong in (forged, world.pulses[-2], *damaged, *(held[:length] for length in range(len(held)))):
             assert world.sessions.answer_pulse(wrong) is None

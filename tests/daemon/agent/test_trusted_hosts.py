@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.agent import task_files
-from daemon.agent.network_view import NetworkView
-from daemon.agent.task_files import TaskFolders
-from daemon.agent.task_host import shim_group
-from daemon.fairwayd import keep_private
-from daemon.host import view as host_view
-from daemon.host.saved_view import SavedView
-from daemon.leader.host_state_plan import HostStates
-from daemon.leader.report_plan import plan_reports
+from daemon.agent.network.plan import NetworkView
+from daemon.agent.tasks import etc_files
+from daemon.agent.tasks.container import shim_group
+from daemon.agent.tasks.etc_files import TaskFolders
+from daemon.leader.distribution.host_state import HostStates
+from daemon.leader.reports.plan import plan_reports
+from daemon.node.host import view as host_view
+from daemon.node.host.saved_view import SavedView
+from daemon.server.fairwayd import keep_private
 from daemon.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
@@ -106,7 +106,7 @@ def test_files_that_a_task_may_write_to_are_not_in_memory(tmp_path: Path) -> Non
     folders = TaskFolders(tmp_path / "run", tmp_path / "state")
     (folders.notes / "t").mkdir(parents=True)
     assert folders.found("t") == folders.notes / "t"  # as an earlier version made them
-    mounts = task_files.write(folders.files / "t", "", "web", "192.0.2.1")
+    mounts = etc_files.write(folders.files / "t", "", "web", "192.0.2.1")
     assert {mount.source.parent for mount in mounts} == {folders.found("t")} == {folders.files / "t"}
     folders.remove("t")
     assert not any(tmp_path.glob("*/*"))

@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.agent.volume_agent import VolumeAgent
-from daemon.deploying.deploy import plan_remove_app
-from daemon.errors import Refused
-from daemon.host.view import HostView
-from daemon.leader.report_plan import plan_reports
+from daemon.agent.volumes.removal import VolumeAgent
+from daemon.leader.reports.plan import plan_reports
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
+from daemon.workloads.deploy.plan import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostReport, HostState

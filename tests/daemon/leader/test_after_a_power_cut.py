@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
-from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
-from daemon.leader.liveness_plan import Limits, plan_liveness
-from daemon.leader.status_plan import StatusMerge
-from daemon.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
+from daemon.leader.liveness.plan import Limits, plan_liveness
+from daemon.leader.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
+from daemon.leader.reports.task_status import StatusMerge
+from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
 from daemon.state.endpoints import endpoints
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
@@ -18,7 +18,7 @@ from proto.host_pb2 import TaskReport
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.orchestration.services.replicas import running
+from tests.daemon.leader.orchestration.services.replicas import running
 from tests.daemon.rollouts import PAUSE, ROLLBACK, Rollout, rollout, updated
 
 LIMITS = Limits(down_s=3.0, restart_s=10.0, return_s=60.0)

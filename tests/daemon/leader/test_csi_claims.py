@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from daemon.commands.volumes import plan_change
-from daemon.leader.volume_report_plan import merge_report
+from daemon.leader.reports.volumes import merge_report
 from daemon.state.claims import grant
+from daemon.workloads.commands.volumes import plan_change
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import ChangeVolumeRequest, VolumeReport
 from raft.transaction import TransactionBuilder

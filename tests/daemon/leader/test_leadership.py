@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.config.sections import TimingConfig
 from daemon.leader.leadership import Leadership
 from daemon.leader.loops import Loop
+from daemon.node.config.sections import TimingConfig
 from proto.process.sockets import Sockets
 from raft.store import Store
 

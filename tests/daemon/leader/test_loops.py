@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.errors import Kind, Refused
 from daemon.leader.loops import BACK_OFF_S_MAX, Failure, Loop, Loops, any_of
+from daemon.node.errors import Kind, Refused
 from proto.objects_pb2 import Meta, Policy
 from raft.store import Store
 from raft.transaction import TransactionBuilder

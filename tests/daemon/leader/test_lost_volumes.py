@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.report_plan import plan_reports
+from daemon.leader.reports.plan import plan_reports
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.errors import Kind, NotLeading, Refused
 from daemon.leader.writer import NO_LEADER, UNKNOWN, Writer
+from daemon.node.errors import Kind, NotLeading, Refused
 from proto import objects_pb2 as objects
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.api.control.views import service_view
+from daemon.server.api.control.views import service_view
 from daemon.state.budget import budget_text, required_slots, standing_of
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from daemon.state.constraints import first_refusal, parse, parse_all
 from proto import objects_pb2 as objects
 

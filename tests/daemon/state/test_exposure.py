@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from daemon.agent.network_view import NetworkView
-from daemon.errors import Kind, Refused
-from daemon.host.view import HostView
-from daemon.leader.host_state_plan import HostStates
+from daemon.agent.network.plan import NetworkView
+from daemon.leader.distribution.host_state import HostStates
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.view import HostView
 from daemon.state.endpoints import endpoints, frontends
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.tasks import ended

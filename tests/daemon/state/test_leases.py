@@ -6,7 +6,7 @@ import ipaddress
 
 import pytest
 
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.leases import (
     LeasePool,
     PortLease,

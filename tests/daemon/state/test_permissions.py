@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.commands.nodes import plan_remove_node
-from daemon.commands.permissions import permission_views, plan_allow, plan_disallow
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.permissions import Ask, Asker, asks, confines, refused
+from daemon.workloads.commands.nodes import plan_remove_node
+from daemon.workloads.commands.permissions import permission_views, plan_allow, plan_disallow
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission

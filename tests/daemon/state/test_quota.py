@@ -10,11 +10,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
-from daemon.errors import Kind, Refused
-from daemon.orchestration.orchestrator import relevant
-from daemon.orchestration.placement.explain import why
+from daemon.leader.orchestration.controller import relevant
+from daemon.leader.orchestration.placement.explain import why
+from daemon.node.errors import Kind, Refused
 from daemon.state.tasks import ended
+from daemon.workloads.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import why_pb2

@@ -8,12 +8,12 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.orchestration.balancing.rebalance import Balance, left_alone
+from daemon.leader.orchestration.balancing.rebalance import Balance, left_alone
 from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
-from tests.daemon.orchestration.balancing.rebalances import DOWN, READY, ask, run
+from tests.daemon.leader.orchestration.balancing.rebalances import DOWN, READY, ask, run
 
 SPECS = st.fixed_dictionaries(
     {

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.commands.standalone import plan_create_part, plan_remove_part
-from daemon.deploying.deploy import plan_remove_app
-from daemon.errors import Kind, Refused
+from daemon.node.errors import Kind, Refused
 from daemon.state.endpoints import frontend_of
+from daemon.workloads.commands.standalone import plan_create_part, plan_remove_part
+from daemon.workloads.deploy.plan import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+from daemon.access.tenants.lifecycle import plan_create_tenant
 from daemon.state import stored_bytes as counting
-from daemon.tenancy.lifecycle import plan_create_tenant
 from proto import objects_pb2 as objects
 from proto.tenants_api_pb2 import SetTenantRequest
 from raft.features import ISOLATION_LEVEL, SITES_LEVEL

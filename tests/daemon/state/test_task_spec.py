@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from daemon.commands.restart import plan_restart
-from daemon.commands.services import plan_scale
-from daemon.orchestration.placement import spec_room
+from daemon.leader.orchestration.placement import message_size
 from daemon.state.task_spec import spec_of, with_spec
+from daemon.workloads.commands.restart import plan_restart
+from daemon.workloads.commands.services import plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import ISOLATION_LEVEL, SITES_LEVEL
@@ -102,7 +102,7 @@ def test_tasks_with_a_copy_keep_running_after_the_upgrade_and_their_successors_r
 
 
 def test_a_host_gets_no_more_large_tasks_than_fit_into_a_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spec_room, "LARGE_TASKS_BYTES_MAX", 350_000)
+    monkeypatch.setattr(message_size, "LARGE_TASKS_BYTES_MAX", 350_000)
     model, app = model_of(2), app_spec(web=service_spec(8), small=service_spec(2))
     plain(app.services["web"], app)
     model.deploy(app)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.host.neighbours import Neighbours, saved_firewalls
+from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.node.host.other_programs import Neighbours, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
 from net.neighbours.firewalls import in_the_way, locked
 from net.netlink.namespaces import within_namespace

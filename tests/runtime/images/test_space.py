@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.agent.image_agent import ImageAgent
+from daemon.agent.garbage import agent as collecting
+from daemon.agent.garbage.agent import Collector
+from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
-from daemon.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
-from daemon.garbage import collector as collecting
-from daemon.garbage.collector import Collector
-from daemon.host.disk_space import Room
-from daemon.host.system import System
-from daemon.host.view import HostView
-from daemon.observe.metrics import Registry
+from daemon.node.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
+from daemon.node.host.disk_space import Room
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
+from daemon.node.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -156,7 +156,7 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
 ) -> None:
     monkeypatch.setattr(collecting, "LOOK_S", 0.1)
     monkeypatch.setattr(collecting, "FRUITLESS_S", 0.2)
-    monkeypatch.setattr("daemon.garbage.garbage_plan.PRESSURE_UNUSED_MS_MIN", 0)
+    monkeypatch.setattr("daemon.agent.garbage.plan.PRESSURE_UNUSED_MS_MIN", 0)
     folder = small.folder
     settings = RuntimeSettings(folder / "c.sock", folder / "runc", tmp_path / "logs", tmp_path / "run")
     config = Config(

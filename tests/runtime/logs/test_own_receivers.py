@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.agent.permissions import HostGuard
+from daemon.agent.tasks.permissions import HostGuard
 from proto import objects_pb2 as objects
 from proto.host_pb2 import LogLine
 from proto.rules import log_receivers

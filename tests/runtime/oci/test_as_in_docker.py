@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.compose import project
-from daemon.agent import task_files
+from daemon.agent.tasks import etc_files
 from proto.objects_pb2 import ContainerSpec, StringList
 from runtime.images import users
 from runtime.images.accounts import read_plain_file
@@ -41,7 +41,7 @@ def test_a_tmpfs_has_the_kernels_default_size_and_may_replace_shm() -> None:
 
 
 def test_hosts_has_the_short_name_and_extra_hosts_come_first(tmp_path: Path) -> None:
-    task_files.write(tmp_path, "", "box.example.test", "10.0.0.2", [("box", "192.0.2.1")])
+    etc_files.write(tmp_path, "", "box.example.test", "10.0.0.2", [("box", "192.0.2.1")])
     lines = (tmp_path / "hosts").read_text().splitlines()
     assert lines[-3:] == ["ff02::2\tip6-allrouters", "192.0.2.1\tbox", "10.0.0.2\tbox.example.test box"]
 

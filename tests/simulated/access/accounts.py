@@ -12,10 +12,10 @@ from unittest import mock
 from google.protobuf.message import Message
 
 from cli import connection, contexts
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import load_certificate
-from daemon.identity.keys import new_private_key, private_key_pem, public_key_sha256
-from daemon.ids import new_id
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import load_certificate
+from daemon.node.identity.keys import new_private_key, private_key_pem, public_key_sha256
+from daemon.node.ids import new_id
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
 from proto.control_pb2_grpc import ControlStub

@@ -13,15 +13,15 @@ import grpc
 import pytest
 import trio
 
-from daemon.context import VoterContext
-from daemon.doctor.host_doctor import HostDoctor
-from daemon.errors import Kind, Refused
-from daemon.identity.registry_sealing import sealed_password
-from daemon.ids import new_id
-from daemon.ingress import validating
-from daemon.ingress.proxy_view import ProxyView
-from daemon.ingress.traffic import Traffic
-from daemon.rpc.service import CONTROL, Method
+from daemon.leader.context import VoterContext
+from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.network.ingress import validation
+from daemon.network.ingress.plan import ProxyView
+from daemon.network.ingress.traffic import Traffic
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.registry_sealing import sealed_password
+from daemon.node.ids import new_id
+from daemon.node.rpc.service import CONTROL, Method
 from daemon.state.tasks import ended, serving
 from net.proxy.model import DesiredProxy, full_name
 from proto import objects_pb2 as objects
@@ -207,7 +207,7 @@ def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     monkeypatch.setattr(simulation, "_refuse_network", unknown)
     monkeypatch.setattr(SimulatedNetwork, "observe_path", AsyncMock(return_value=PathObservation()))
     monkeypatch.setattr(HostDoctor, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
-    monkeypatch.setattr(validating, "refusal", refusal)
+    monkeypatch.setattr(validation, "refusal", refusal)
     monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
     monkeypatch.setattr(Traffic, "read", read_traffic)
     monkeypatch.setattr(VoterContext, "pass_on", pass_on)

@@ -18,9 +18,9 @@ from cli.commands.auth.command_rights import ACTIONS
 from cli.credentials import exchange
 from daemon.access import accounts as planners
 from daemon.access.rights import rights_of
-from daemon.errors import Refused
-from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.joining.join_limits import JoinLimits
+from daemon.node.errors import Refused
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.join_port.limits import JoinLimits
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest
 from proto.accounts_pb2 import Account, Revocation
 from proto.contexts_pb2 import GetContextRequest

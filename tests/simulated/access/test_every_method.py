@@ -16,12 +16,12 @@ import pytest
 from daemon.access.admission import admit
 from daemon.access.call import Call
 from daemon.access.rights import Rights
-from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import CertificateAuthority
-from daemon.identity.keys import new_private_key
-from daemon.ids import new_id
-from daemon.rpc.service import Method
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.keys import new_private_key
+from daemon.node.ids import new_id
+from daemon.node.rpc.service import Method
 from proto.accounts_pb2 import Grant
 from proto.control_pb2 import ListAppsRequest
 from proto.rules.callers import Scope

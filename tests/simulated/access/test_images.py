@@ -13,8 +13,8 @@ import pytest
 from cli.building import builders
 from cli.building import images as building
 from cli.shipping.packing import pack
-from daemon.backup.project_files import wanted_files
-from daemon.pulling import image_plan
+from daemon.operations.backup.cluster.project_files import wanted_files
+from daemon.workloads.images import plan as image_plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped

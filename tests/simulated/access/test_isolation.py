@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from google.protobuf.descriptor import FieldDescriptor
 
-from daemon.rpc.service import Method
+from daemon.node.rpc.service import Method
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Issuer

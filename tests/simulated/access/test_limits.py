@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.access.limits import BURST_S, TENANT_FACTOR
+from daemon.access.rate_limits import BURST_S, TENANT_FACTOR
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from daemon.access.rights import revocation_id
-from daemon.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import ReturnRevocationsRequest

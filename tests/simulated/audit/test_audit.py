@@ -11,9 +11,9 @@ from typing import Any
 import grpc
 import pytest
 
-from daemon.audit import calls, folding
-from daemon.ids import new_id
-from daemon.joining import initialise
+from daemon.access.audit import calls, folding
+from daemon.node.ids import new_id
+from daemon.operations.join import initialise
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord, ListAuditRequest
@@ -167,7 +167,7 @@ def test_records_expire_but_not_because_the_clock_jumps(cluster: Cluster) -> Non
 def test_a_full_disk_stops_limited_callers_and_no_admin(
     cluster: Cluster, image: None, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("daemon.audit.recorder.FULL_DISK_BYTES_MAX", 0)  # its share of the reserve is used up
+    monkeypatch.setattr("daemon.access.audit.recorder.FULL_DISK_BYTES_MAX", 0)  # its share of the reserve is used up
     cluster.deploy(APP.format(name="shop"))
     anna, disk = add_account(cluster, "anna", grant("developer")), cluster.wait_leader().daemon.parts.machine.system
     used_bytes, disk.disk_used_bytes = disk.disk_used_bytes, disk.disk_bytes

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.http_client import STATUS_S_MAX
+from daemon.monitoring.webhooks import http
+from daemon.monitoring.webhooks.answer import Answer
+from daemon.node.http_client import STATUS_S_MAX
 from daemon.state.webhooks import TENANT_WEBHOOKS_MAX
-from daemon.webhooks import http
-from daemon.webhooks.answer import Answer
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.audit.records import records
 from tests.simulated.world.cluster import Cluster

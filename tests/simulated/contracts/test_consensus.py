@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.identity import keys
-from daemon.identity.certificates import NODE_LIFETIME_DAYS, CertificateAuthority, load_certificate
-from daemon.identity.identity import Identity, Membership
-from daemon.identity.tls import NodeTls
-from daemon.ids import new_id
+from daemon.node.identity import keys
+from daemon.node.identity.certificates import NODE_LIFETIME_DAYS, CertificateAuthority, load_certificate
+from daemon.node.identity.identity import Identity, Membership
+from daemon.node.identity.tls import NodeTls
+from daemon.node.ids import new_id
 from proto.process import clock
 from raft.link import Line
 from raft.member import Member, NotLeader, Peer, RaftSettings, Unavailable

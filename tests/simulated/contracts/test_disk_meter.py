@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.disk_guard.file_system import FileSystem
-from daemon.disk_guard.meter import DEPTH_MAX, ENTRIES_AT_ONCE, DiskMeter, Scan
-from daemon.disk_guard.model import Amount, Owned, Place
+from daemon.agent.disk_guard.file_system import FileSystem
+from daemon.agent.disk_guard.meter import DEPTH_MAX, ENTRIES_AT_ONCE, DiskMeter, Scan
+from daemon.agent.disk_guard.model import Amount, Owned, Place
 from proto.disk_pb2 import DiskStop
 from tests.open_files import open_files
 from tests.simulated.contracts.signatures import assert_same_signatures

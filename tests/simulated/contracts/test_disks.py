@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config.sections import Config, ContainerdConfig, HostConfig, StorageConfig
-from daemon.machine import Machine
-from daemon.volumes.renewing import RenewalThread
+from daemon.agent.volumes.lease_renewal import RenewalThread
+from daemon.node.config.sections import Config, ContainerdConfig, HostConfig, StorageConfig
+from daemon.server.machine import Machine
 from lab import cgroups
 from proto.objects_pb2 import ContainerSpec, Resources, Volume
 from proto.process import clock

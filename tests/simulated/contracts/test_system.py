@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from daemon.config.sections import Config, HostConfig, ResourcesConfig
-from daemon.host.disk_space import used_and_whole_bytes
-from daemon.host.listeners import HostListeners
-from daemon.host.system import System
-from daemon.ids import new_id
-from daemon.maintenance.programs import Programs
+from daemon.node.config.sections import Config, HostConfig, ResourcesConfig
+from daemon.node.host.disk_space import used_and_whole_bytes
+from daemon.node.host.listeners import HostListeners
+from daemon.node.host.system import System
+from daemon.node.ids import new_id
+from daemon.operations.maintenance.programs import Programs
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 from tests.simulated.contracts.signatures import assert_same_signatures
 from tests.simulated.world.host import Host

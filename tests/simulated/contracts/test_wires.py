@@ -15,13 +15,13 @@ import trio
 from grpc import ChannelConnectivity as State
 from grpc import StatusCode as Code
 
-from daemon.errors import Kind, Refused
-from daemon.identity.certificates import CertificateAuthority
-from daemon.identity.identity import Identity
-from daemon.identity.tls import NodeTls
-from daemon.rpc import peers
-from daemon.rpc.access import Gate, Standing
-from daemon.rpc.relay import host_method, relay
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.tls import NodeTls
+from daemon.node.rpc import peers
+from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.relay import host_method, relay
 from net.probes.socket import ProbeSocket
 from proto.control_pb2 import LocalStatusRequest
 from proto.control_pb2_grpc import LocalStub

@@ -19,11 +19,11 @@ from typing import Any
 
 import trio
 
-from daemon.identity.identity import Identity
-from daemon.identity.tls import NodeTls
-from daemon.machine import Machine
-from daemon.rpc.access import Gate, Standing
-from daemon.rpc.service import HOST, Method, service_handler
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.tls import NodeTls
+from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.service import HOST, Method, service_handler
+from daemon.server.machine import Machine
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.host_pb2_grpc import HostStub

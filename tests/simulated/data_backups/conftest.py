@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.data_backup import targets
+from daemon.operations.backup.data import targets
 from daemon.state import backup_retention
 from tests.simulated.data_backups.model import RESTICS, restic_of
 from tests.simulated.data_backups.real_restic import Restic

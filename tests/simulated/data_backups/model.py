@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from daemon.data_backup.runs_plan import running
-from daemon.identity.authority import cluster_of
+from daemon.node.identity.authority import cluster_of
+from daemon.operations.backup.data.plan import running
 from daemon.state import backup_retention
 from lab.conda_programs import packaged
 from tests.simulated.backups import PASSWORD

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.data_backup import verification_plan
+from daemon.operations.backup.data import verification_plan
 from proto.data_backups_pb2 import BackupTarget
 from proto.objects_pb2 import Service
 from tests.simulated.alerts import Watch

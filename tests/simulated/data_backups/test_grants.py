@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import shlex
 
-from daemon.identity.authority import cluster_of
+from daemon.access.tenants.target_grants import grant_target
+from daemon.node.identity.authority import cluster_of
 from daemon.state.backups import may_use
 from daemon.state.draft import Draft
-from daemon.tenancy.target_grants import grant_target
 from proto.data_backups_pb2 import BackupTarget
 from raft.features import SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel

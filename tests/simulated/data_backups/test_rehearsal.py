@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from cli.failure import EXIT_USAGE
-from daemon.config.sections import BackupConfig, JoinConfig
-from daemon.errors import Refused
-from daemon.identity.authority import cluster_of
-from daemon.ingress.leading import IngressKeeper
-from daemon.local import disaster
+from daemon.network.ingress.certificates.controller import IngressKeeper
+from daemon.node.config.sections import BackupConfig, JoinConfig
+from daemon.node.errors import Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.server.local import disaster
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
@@ -281,7 +281,7 @@ def test_other_regions_hear_nothing_of_it(make_world: Callable[..., World], monk
         shutil.rmtree(folder)
         folder.mkdir()
 
-    monkeypatch.setattr("daemon.ingress.proxy_agent.unmount", unmount)
+    monkeypatch.setattr("daemon.network.ingress.agent.unmount", unmount)
     world = make_world(prod=1, us=1)
     world.pair_all()
     world["us"].load_image()

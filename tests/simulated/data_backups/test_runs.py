@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.data_backup import runs_plan
+from daemon.operations.backup.data import plan as runs_plan
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import PASSWORD, access, add_target
@@ -282,7 +282,7 @@ def test_nor_do_its_volumes_take_all_places_of_the_schedules(one: Cluster, monke
 def test_restores_do_not_count_against_the_limit_of_imports(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     stored, _ = add_target(one), deployed(one)
     one.fairway("volume", "backup", "db/data")
-    monkeypatch.setattr("daemon.volumes.importing.IMPORTS_MAX", 1)
+    monkeypatch.setattr("daemon.agent.volumes.importing.IMPORTS_MAX", 1)
     stored.transfer_s = 20
     one.fairway("volume", "restore", "db/data", "--as", "first", "--detach")
     one.fairway("volume", "restore", "db/data", "--as", "second")

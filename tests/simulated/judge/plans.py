@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 from unittest.mock import patch
 
-from daemon.orchestration.agenda import Agenda
-from daemon.orchestration.plan import Plan
+from daemon.leader.orchestration.plan import Plan
+from daemon.leader.orchestration.work_queue import Agenda
 from proto import objects_pb2 as objects
 from tests.daemon.full_pass import checked_plan
 

@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from cli import contexts
-from daemon.regions import passing
+from daemon.network.regions import forwarding
 from proto.audit_pb2 import AuditRecord
 from proto.control_pb2 import ListAppsRequest
 from proto.regions_api_pb2 import OnBehalf
@@ -115,14 +115,14 @@ def test_no_role_no_second_hop_and_no_waiting(
     assert "there is no such region; there are eu, us" in eu.fairway("ls", ok=False).stderr
     assert "region/us:local/root lacks the right 'view'" in us.fairway("node", "ls", ok=False).stderr
 
-    relay = passing.relay
+    relay = forwarding.relay
 
     async def onwards(*arguments: Any, metadata: Any, **options: Any) -> Any:
         return await relay(*arguments, metadata=(*metadata, ("fairway-region", "ap")), **options)
 
     to("us")
     with monkeypatch.context() as patched:
-        patched.setattr(passing, "relay", onwards)
+        patched.setattr(forwarding, "relay", onwards)
         assert "is not passed on again" in eu.fairway("ls", ok=False).stderr
 
     world.go_dark("us")

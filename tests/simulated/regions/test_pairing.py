@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
-from daemon.errors import Kind, Refused
-from daemon.regions import exchange
+from daemon.network.regions import controller as exchange
+from daemon.node.errors import Kind, Refused
 from proto.accounts_pb2 import Account
 from proto.regions_pb2 import Region, RegionReport
 from tests.simulated.alerts import Watch

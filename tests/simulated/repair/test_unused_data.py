@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from daemon.identity.authority import cluster_of
+from daemon.node.identity.authority import cluster_of
 from tests.damage import commands_in, remove
 from tests.simulated.access.accounts import add_account, add_tenant, grant, put
 from tests.simulated.backups import add_target

@@ -7,11 +7,11 @@ from typing import Any
 from cryptography import x509
 
 from cli import connection
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.identity import Identity
-from daemon.identity.keys import new_private_key
-from daemon.identity.sealing import KEY_BYTES, unseal
-from daemon.rotation.resealing import SEALED_KINDS, context_of
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import new_private_key
+from daemon.node.identity.sealing import KEY_BYTES, unseal
+from daemon.operations.rotation.resealing import SEALED_KINDS, context_of
 from proto.control_pb2_grpc import ControlStub
 from proto.formats.authorities import issuer_among
 from proto.rotation_pb2 import Rotation, StartRotationReply, StartRotationRequest

@@ -10,13 +10,13 @@ import grpc
 import pytest
 
 from cli import contexts
-from daemon.config.sections import JoinConfig
-from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import certificate_pem
-from daemon.identity.identity import Identity
-from daemon.identity.key_wrapping import unwrap
-from daemon.identity.keys import certificate_request_pem, new_private_key, private_key_pem
-from daemon.identity.sealing import SealBroken, unseal
+from daemon.node.config.sections import JoinConfig
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import certificate_pem
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.key_wrapping import unwrap
+from daemon.node.identity.keys import certificate_request_pem, new_private_key, private_key_pem
+from daemon.node.identity.sealing import SealBroken, unseal
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.contexts_pb2 import RenewContextRequest

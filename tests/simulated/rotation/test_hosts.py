@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from daemon.identity.certificates import NODE_LIFETIME_DAYS
+from daemon.node.identity.certificates import NODE_LIFETIME_DAYS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import LocalStub

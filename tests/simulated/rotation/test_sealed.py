@@ -7,16 +7,16 @@ from collections.abc import Callable
 import pytest
 
 from daemon.access.revocations import revocation_key
-from daemon.errors import Refused
-from daemon.identity.authority import cluster_of
-from daemon.identity.file_sealing import prepared
-from daemon.identity.key_wrapping import unwrap
-from daemon.identity.registry_sealing import sealed_password
-from daemon.identity.sealing import SealBroken, new_key, unseal
-from daemon.ids import new_id
-from daemon.rotation import resealing
-from daemon.rotation.exposed import SEALED
-from daemon.rotation.resealing import SEALED_KINDS
+from daemon.node.errors import Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.file_sealing import prepared
+from daemon.node.identity.key_wrapping import unwrap
+from daemon.node.identity.registry_sealing import sealed_password
+from daemon.node.identity.sealing import SealBroken, new_key, unseal
+from daemon.node.ids import new_id
+from daemon.operations.rotation import resealing
+from daemon.operations.rotation.exposed import SEALED
+from daemon.operations.rotation.resealing import SEALED_KINDS
 from proto import objects_pb2 as objects
 from proto.rotation_pb2 import GetRotationRequest, Rotation
 from tests.simulated.access.accounts import add_tenant, put

@@ -8,8 +8,8 @@ import grpc
 import pytest
 import trio
 
-from daemon.identity.authority import cluster_of
-from daemon.identity.keys import certificate_request_pem, new_private_key
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.keys import certificate_request_pem, new_private_key
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rotation_pb2 import StartRotationRequest

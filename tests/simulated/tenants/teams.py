@@ -6,7 +6,7 @@ from typing import Any
 
 import grpc
 
-from daemon.rpc.service import CONTROL
+from daemon.node.rpc.service import CONTROL
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import serving
 from proto import control_pb2 as control

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from daemon.ids import new_id
-from daemon.joining import initialise
+from daemon.node.ids import new_id
+from daemon.operations.join import initialise
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 
-from daemon.identity.authority import cluster_of
+from daemon.node.identity.authority import cluster_of
 from proto import objects_pb2 as objects
 from tests.simulated.access.accounts import put
 from tests.simulated.tenants.teams import app, tasks_of, team

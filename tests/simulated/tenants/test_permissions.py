@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from daemon.access.host_powers import strictness_warnings
-from daemon.config.sections import StorageConfig
+from daemon.access.privileged_services import strictness_warnings
+from daemon.node.config.sections import StorageConfig
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.access.images import refusal
 from tests.simulated.tenants.teams import app, entry_refusals, refused, tasks_of, team

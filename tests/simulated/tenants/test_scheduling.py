@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from daemon.config.sections import PoolConfig, StorageConfig
+from daemon.node.config.sections import PoolConfig, StorageConfig
 from daemon.state.tasks import wanted
 from proto import objects_pb2 as objects
 from tests.simulated.access.accounts import Holder, add_account, grant

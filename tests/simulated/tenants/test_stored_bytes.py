@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from daemon.access.redaction import HIDDEN
-from daemon.api import task_replies
-from daemon.api.control import views
+from daemon.server.api import task_replies
+from daemon.server.api.control import views
 from daemon.state.stored_bytes import stored_bytes
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord

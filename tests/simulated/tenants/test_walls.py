@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.ingress import validating
+from daemon.network.ingress import validation
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import ImportVolumeRequest
@@ -56,7 +56,7 @@ def test_a_rollback_keeps_to_the_registries_of_today(cluster: Cluster) -> None:
 def test_a_route_is_checked_with_a_config_that_its_deployer_may_only_use(
     monkeypatch: pytest.MonkeyPatch, cluster: Cluster
 ) -> None:
-    monkeypatch.setattr(validating, "refusal", lambda *_: "")
+    monkeypatch.setattr(validation, "refusal", lambda *_: "")
     red = team(cluster, "red", "--domain", "red.example")
     red.fairway("config", "create", "page", "-", stdin="x" * 70_000)
     route = "{hosts: red.example, respond: {status: 200, page: page}}"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from daemon.leader.voters_plan import wanted_count
+from daemon.leader.voters.plan import wanted_count
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import serving
 from proto import control_pb2 as control

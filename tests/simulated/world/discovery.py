@@ -1,4 +1,4 @@
-"""Stands for `daemon.host.discovery.Discovery`: one DNS and one LAN for all simulated hosts."""
+"""Stands for `daemon.node.host.discovery.Discovery`: one DNS and one LAN for all simulated hosts."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import trio
 
-from daemon.orchestration.orchestrator import MISSED
+from daemon.leader.orchestration.controller import MISSED
 from proto import objects_pb2 as objects
 from proto.process import fault_boundary
 from raft.recovery import INDEX_STEP

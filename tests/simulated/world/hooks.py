@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
-from daemon.hooks.running import HookFailed
+from daemon.network.addresses.hooks.runner import HookFailed
 
 
 @dataclass(frozen=True)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import trio
 
-import daemon.orchestration.plan  # noqa: F401 - else the first leader of a process loads it, and its trace differs
-from daemon.config.sections import Config, HostConfig, LogsConfig, StorageConfig
-from daemon.fairwayd import Fairwayd
+import daemon.leader.orchestration.plan  # noqa: F401 - else the first leader of a process loads it, and its trace differs
+from daemon.node.config.sections import Config, HostConfig, LogsConfig, StorageConfig
+from daemon.server.fairwayd import Fairwayd
 from proto.process import clock
 from raft.store import Store
 from tests.simulated.world.consensus.system import HostRaft

@@ -1,4 +1,4 @@
-"""What a simulated host gives its daemon in place of `daemon.machine.Machine`.
+"""What a simulated host gives its daemon in place of `daemon.server.machine.Machine`.
 
 It is no subclass, so a part that lacks its fake is an error and never reaches the machine that runs the tests.
 """
@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config.settings import runtime_settings
-from daemon.identity.tls import NodeTls
-from daemon.rpc.peers import Peers
-from daemon.upgrade.versions import Versions
+from daemon.node.config.settings import runtime_settings
+from daemon.node.identity.tls import NodeTls
+from daemon.node.rpc.peers import Peers
+from daemon.operations.upgrade.versions import Versions
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from proto.data_backups_pb2 import BackupAccess

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.oidc.web import Request
+from daemon.access.oidc.http import Request
 
 
 class SimulatedWeb:

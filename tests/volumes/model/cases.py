@@ -8,8 +8,8 @@ import os
 import pytest
 import trio
 
-from daemon.commands.nodes import plan_remove_node
-from daemon.errors import Refused
+from daemon.node.errors import Refused
+from daemon.workloads.commands.nodes import plan_remove_node
 from proto import control_pb2 as control
 from proto.storage_pb2 import Storage
 from storage.mounting import run

@@ -13,20 +13,21 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.backup.disaster_plan import as_restored
-from daemon.commands.volume_import import plan_import
-from daemon.commands.volumes import explain, plan_change, plan_export
-from daemon.errors import Refused
-from daemon.ids import new_id
-from daemon.leader.host_state_plan import HostStates
-from daemon.leader.report_plan import plan_reports
+from daemon.agent.volumes import agent as keeper
+from daemon.agent.volumes import presence, primary, replication, role
+from daemon.leader.distribution.host_state import HostStates
+from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
-from daemon.orchestration.agenda import Agenda
+from daemon.node.errors import Refused
+from daemon.node.ids import new_id
+from daemon.operations.backup.cluster.recovery_summary import as_restored
 from daemon.state import claims
 from daemon.state.services import slots_of, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, named_volumes, serving
-from daemon.volumes import keeper, presence, primary, role, sending
+from daemon.workloads.commands.volume_import import plan_import
+from daemon.workloads.commands.volumes import explain, plan_change, plan_export
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
 from proto.process import clock
@@ -42,7 +43,13 @@ from tests.volumes.model.machine import Machine
 ROUND_S = 0.004
 SETTLE_S_MAX = 60.0
 LEASE_MS = 3_600_000
-_QUICK = {role: "RETRY_S", keeper: "RETRY_S", presence: "RETRY_S SEARCH_S", primary: "LOOK_S", sending: "BACK_OFF_S"}
+_QUICK = {
+    role: "RETRY_S",
+    keeper: "RETRY_S",
+    presence: "RETRY_S SEARCH_S",
+    primary: "LOOK_S",
+    replication: "BACK_OFF_S",
+}
 Files = dict[str, str]  # name -> content
 
 
@@ -307,7 +314,7 @@ async def volume_cluster(folder: Path) -> AsyncIterator[VolumeCluster]:
         machines = [Machine(f"host-{number}", folder / f"host-{number}", stack) for number in (1, 2, 3)]
         async with trio.open_nursery() as nursery:
             cluster = VolumeCluster(machines, nursery)
-            patch.setattr(sending, "relay", cluster.relay)
+            patch.setattr(replication, "relay", cluster.relay)
             for machine in machines:
                 await cluster.boot(machine)
             await cluster.settle()

@@ -16,7 +16,7 @@ import re
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from daemon.errors import Refused
+from daemon.node.errors import Refused
 from daemon.state.claims import has_held_data
 from daemon.state.tasks import alive
 from proto import objects_pb2 as objects

@@ -11,23 +11,23 @@ from types import SimpleNamespace
 
 import trio
 
+from daemon.agent.garbage import plan as garbage_plan
+from daemon.agent.garbage.observation import Need, Observer
 from daemon.agent.reports import Reports
-from daemon.agent.volume_agent import VolumeAgent
-from daemon.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
-from daemon.garbage import garbage_plan
-from daemon.garbage.observation import Need, Observer
-from daemon.host.system import System
-from daemon.host.view import HostView
+from daemon.agent.volumes.agent import VolumeKeeper
+from daemon.agent.volumes.disks import Disks
+from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.lease_renewal import RenewalThread
+from daemon.agent.volumes.leases import LeasePlan
+from daemon.agent.volumes.presence import Presence
+from daemon.agent.volumes.promises import Promises
+from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.volumes.role import Host, Signal
+from daemon.agent.volumes.serving import VolumeServing
+from daemon.node.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
 from daemon.state.tasks import alive, ended, named_volumes
-from daemon.volumes.disks import Disks
-from daemon.volumes.importing import VolumeImports
-from daemon.volumes.keeper import VolumeKeeper
-from daemon.volumes.lease_plan import LeasePlan
-from daemon.volumes.presence import Presence
-from daemon.volumes.promises import Promises
-from daemon.volumes.renewing import RenewalThread
-from daemon.volumes.role import Host, Signal
-from daemon.volumes.serving import VolumeServing
 from lab import disk
 from proto import objects_pb2 as objects
 from storage import fence

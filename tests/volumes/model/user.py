@@ -9,11 +9,11 @@ from pathlib import Path
 
 import trio
 
-from daemon import lookup
-from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
-from daemon.errors import Refused
+from daemon.node.errors import Refused
+from daemon.state import lookup
 from daemon.state.claims import has_held_data, is_lost
 from daemon.state.data_changes import service_data_warnings
+from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import durable

@@ -21,10 +21,10 @@ import trio
 from bench.scale.instructions import read_instruction
 from bench.scale.rows import APP
 from bench.scale.worker import TASKS_PER_HOST
-from daemon.host.parts import COMMON_PARTS
-from daemon.leader.liveness_plan import Limits, plan_liveness
+from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.loops import Loop
-from daemon.orchestration.orchestrator import Orchestrator, relevant
+from daemon.leader.orchestration.controller import Orchestrator, relevant
+from daemon.node.host.state_parts import COMMON_PARTS
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec

@@ -11,13 +11,13 @@ from typing import Any, cast
 import trio
 import trio.testing
 
+from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.agent.withdrawals import Withdrawals
-from daemon.errors import Refused
-from daemon.host.view import HostView
 from daemon.leader.distribution.outboxes import HOLD_S_MAX
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport

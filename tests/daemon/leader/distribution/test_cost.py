@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from daemon.leader.loops import Loop
-from daemon.orchestration import plan
-from daemon.orchestration.orchestrator import Orchestrator, relevant
+from daemon.leader.orchestration import plan
+from daemon.leader.orchestration.controller import Orchestrator, relevant
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec, service_spec
 from tests.daemon.leader.distribution.fleet import (

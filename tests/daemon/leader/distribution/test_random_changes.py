@@ -9,17 +9,17 @@ import random
 import pytest
 import trio
 
-from daemon.commands.services import plan_remove_app
-from daemon.errors import Refused
-from daemon.host.network_values import frontend_value, network_value
-from daemon.host.policies import policy_value
-from daemon.host.view import HostView
 from daemon.leader.distribution import outboxes
+from daemon.leader.distribution.host_state import HostStates
 from daemon.leader.distribution.plan import Distribution
-from daemon.leader.host_state_plan import HostStates
-from daemon.leader.liveness_plan import host_is_up
+from daemon.leader.liveness.plan import host_is_up
+from daemon.node.errors import Refused
+from daemon.node.host.network_values import frontend_value, network_value
+from daemon.node.host.policies import policy_value
+from daemon.node.host.view import HostView
 from daemon.state import endpoints as derived
 from daemon.state.tasks import ended
+from daemon.workloads.commands.services import plan_remove_app
 from net.firewall.policy import TASK, Connection, Party, Policies, World
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

@@ -8,13 +8,13 @@ from typing import NoReturn
 import pytest
 import trio
 
-from daemon.commands.services import plan_remove_app
-from daemon.errors import Refused
-from daemon.host import parts
-from daemon.host.view import HostView
 from daemon.leader.distribution import outboxes
+from daemon.leader.distribution.host_state import HostStates
 from daemon.leader.distribution.plan import Distribution
-from daemon.leader.host_state_plan import HostStates
+from daemon.node.errors import Refused
+from daemon.node.host import state_parts
+from daemon.node.host.view import HostView
+from daemon.workloads.commands.services import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport, HostState
@@ -48,17 +48,17 @@ def test_a_host_that_has_missed_nothing_gets_its_own_items_and_keeps_the_rest() 
     assert not resume(view, model).resumed
     versions = {kind: view.version(kind) for kind in ("node", "endpoint", "frontend")}
     state = resume(view, model)
-    assert state.resumed and {parts.part_of(item) for item in state.put} == {parts.OWN}
+    assert state.resumed and {state_parts.part_of(item) for item in state.put} == {state_parts.OWN}
     assert versions == {kind: view.version(kind) for kind in versions}
 
 
 def test_own_items_belong_to_no_part_with_a_digest() -> None:
-    assert {parts.part_of(item) for item in HostStates(site("shop").store).own_items(HOST)} == {parts.OWN}
+    assert {state_parts.part_of(item) for item in HostStates(site("shop").store).own_items(HOST)} == {state_parts.OWN}
 
 
 def test_parts_are_the_same_in_every_build() -> None:
     endpoint = HostItem(key="endpoint/t", endpoint=objects.Endpoint(service_id="s"))
-    assert [parts.part_of(each) for each in (HostItem(key="node/a"), endpoint)] == ["41", "es"]
+    assert [state_parts.part_of(each) for each in (HostItem(key="node/a"), endpoint)] == ["41", "es"]
 
 
 def test_what_was_removed_while_the_host_was_away_goes() -> None:

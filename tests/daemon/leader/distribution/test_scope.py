@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
-from daemon.commands.services import plan_scale
-from daemon.host.view import HostView
 from daemon.leader.distribution.outboxes import HOLD_S_PER_HOST, PROMPT_S_MAX
 from daemon.leader.distribution.plan import Distribution
 from daemon.leader.loops import PAUSE_S_MIN
+from daemon.node.host.view import HostView
 from daemon.state.endpoints import ALL_ENDPOINTS_HOSTS_MAX
 from daemon.state.task_spec import with_spec
+from daemon.workloads.commands.services import plan_scale
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
 from raft.transaction import TransactionBuilder

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.commands.services import plan_scale
 from daemon.leader.distribution import confirmations
+from daemon.workloads.commands.services import plan_scale
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec

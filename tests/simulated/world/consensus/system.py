@@ -12,8 +12,8 @@ import trio
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from daemon.identity.certificates import check_issued_by
-from daemon.identity.tls import NodeTls
+from daemon.node.identity.certificates import check_issued_by
+from daemon.node.identity.tls import NodeTls
 from proto.process import clock
 from raft.database import open_database
 from raft.member import Member, Peer, RaftSettings, RaftStatus

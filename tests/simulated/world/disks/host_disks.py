@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from daemon.volumes.disks import mounts_folder
+from daemon.agent.volumes.disks import mounts_folder
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import DEFAULT_POOL
 from storage.holds import Holds

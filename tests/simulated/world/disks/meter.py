@@ -1,4 +1,4 @@
-"""What tasks have written on a simulated host, as `daemon.disk_guard.meter.DiskMeter` measures it. No file is real."""
+"""What tasks have written on a simulated host, as `daemon.agent.disk_guard.meter.DiskMeter` measures it. No file is real."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from daemon.disk_guard.meter import BALLAST_FILES, Scan
-from daemon.disk_guard.model import Amount, Level
+from daemon.agent.disk_guard.meter import BALLAST_FILES, Scan
+from daemon.agent.disk_guard.model import Amount, Level
 from tests.simulated.world.containerd.container import Container
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.volumes.disks import Disks
+from daemon.agent.volumes.disks import Disks
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import IMAGE, IMAGE_BYTES_MIN, LOCAL, MEMORY, driver_of

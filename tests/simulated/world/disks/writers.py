@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from daemon.agent.task_volumes import FENCE_VARIABLE
+from daemon.agent.tasks.volumes import FENCE_VARIABLE
 from runtime.model import BindMount
 from storage.volume_import import BESIDE
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from daemon.maintenance.programs import SHELL, Programs
-from daemon.maintenance.supervisor import ENDED, LOCK, NOT_FOUND, OUTPUT, STARTED
+from daemon.operations.maintenance.programs import SHELL, Programs
+from daemon.operations.maintenance.supervisor import ENDED, LOCK, NOT_FOUND, OUTPUT, STARTED
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host

@@ -1,4 +1,4 @@
-"""The operating system of a simulated host, as `daemon.host.system.System` reads it. Tests set its attributes."""
+"""The operating system of a simulated host, as `daemon.node.host.system.System` reads it. Tests set its attributes."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from daemon.host.conditions import Readings
-from daemon.host.counters import HostCounters
-from daemon.host.description import capacity, fairway_version, own_permissions
-from daemon.host.facts import Disk
-from daemon.host.neighbours import Neighbours, own_ports
-from daemon.host.system import Survey, Usage
+from daemon.node.host.conditions import Readings
+from daemon.node.host.counters import HostCounters
+from daemon.node.host.description import capacity, fairway_version, own_permissions
+from daemon.node.host.facts import Disk
+from daemon.node.host.other_programs import Neighbours, own_ports
+from daemon.node.host.system import Survey, Usage
 from net.features import HOST_NETWORK
 from net.neighbours.networks import HostNetwork
 from net.tasks.listeners import Listener

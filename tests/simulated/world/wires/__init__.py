@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import trio
 
-from daemon.errors import Kind, Refused
-from daemon.identity.certificates import certificate_pem
-from daemon.identity.tls import NodeTls
-from daemon.rpc.access import Gate
-from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, foreign_options
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import certificate_pem
+from daemon.node.identity.tls import NodeTls
+from daemon.node.rpc.access import Gate
+from daemon.node.rpc.peers import MESSAGE_BYTES_MAX, Peers, foreign_options
 from net.probes.socket import OnNote
 from proto.rules.addresses import place_text
 from tests.simulated.world.simulation import Process, current_process

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 from grpc import ChannelConnectivity as State
 
-from daemon.identity.places import parse_place
+from daemon.node.identity.host_port import parse_place
 from tests.simulated.world.wires.calls import AsyncCall, BlockingMethod, Call, RetryPolicy
 from tests.simulated.world.wires.http2 import Connection, Credentials, seconds_of
 from tests.simulated.world.wires.tcp import Dial, End, Owner

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 from cryptography import x509
 
-from daemon.identity.certificates import validity_unix_ms
+from daemon.node.identity.certificates import validity_unix_ms
 from proto.formats.authorities import issuer_among
 from tests.simulated.world.wires.tcp import End
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import grpc
 import trio
 
-from daemon.rpc.access import Gate
-from daemon.rpc.server import OPTIONS, STOP_GRACE_S
+from daemon.node.rpc.access import Gate
+from daemon.node.rpc.server import OPTIONS, STOP_GRACE_S
 from tests.simulated.world.wires.http2 import OK, Connection, Credentials, Flow, Status, too_large
 from tests.simulated.world.wires.tcp import End, Owner
 

@@ -1,0 +1,173 @@
+"""Records the calls of the control API: changes, actions that write nothing, and refusals."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.access.audit.details import app_named, describe_changes, describe_objects, describe_request, is_dry_run
+from daemon.access.audit.masking import safe_text
+from daemon.access.audit.recorder import Recorder, is_recording, new_record
+from daemon.access.call import Call
+from daemon.access.history import ASKED_TENANT, filed_under
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Receive
+from proto.audit_pb2 import AuditRecord
+from proto.rules.callers import Scope
+from proto.rules.metadata import ALL_TENANTS, EXPIRED, MISSING_RIGHT, REVOKED
+from proto.rules.roles import Verb
+from raft.store import OPERATIONS_MAX, Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
+
+ADMIN_WAIT_S_MAX = 2.0
+WAIT_S_MAX = 10.0  # of other callers: long enough for an election
+REFUSAL_WAIT_S_MAX = 1.0
+OPERATION_BYTES_MAX = 192  # beside its object
+RECORD_BYTES_MAX = 16 << 10
+
+_OF_RIGHTS = (MISSING_RIGHT, REVOKED, EXPIRED)
+_UNRECORDED = ("GetContext",)  # precedes the call of every command, which is refused for the same reason
+NOT_STORED = "the audit log cannot be written"
+
+
+@contextlib.asynccontextmanager
+async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any]]:
+    """For `Feature.around_calls`."""
+    if not is_recording(call.member.store) or call.method.descriptor.name in _UNRECORDED:
+        yield call, request
+        return
+    audit = _CallAudit(recorder, call, request)
+    try:
+        yield replace(call, auditor=audit), audit.receive if call.method.descriptor.client_streaming else request
+    except Exception as error:
+        if (refused := _refusal_in(error)) is not None:
+            await audit.ended_with(refused)
+        raise
+    else:
+        await audit.ended()
+    finally:
+        audit.close()
+
+
+class _CallAudit:
+    """The `Auditor` of one call."""
+
+    def __init__(self, recorder: Recorder, call: Call, request: Any) -> None:
+        self._recorder = recorder
+        self._call = call
+        self._receive: Receive | None = request if call.method.descriptor.client_streaming else None
+        self._described: AuditRecord | None = None
+        self._request = None if self._receive is not None else request
+        self._acted = False
+        self._in_changes: list[str] = []  # ids of records that were planned, and may have been committed
+        self._too_large: AuditRecord | None = None  # that of a change without room for it
+        request_id, leading = getattr(self._request, "request_id", ""), call.leadership.current
+        self._is_repeat = leading is not None and leading.writer.has_committed(request_id)
+        if call.method.rule.verb is not Verb.VIEW and self._request is not None:
+            self._describe()  # before the handler changes the request
+
+    async def receive(self) -> Any:
+        assert self._receive is not None
+        message = await self._receive()
+        if self._request is None and message is not None:
+            self._request = message
+            self._describe()
+        return message
+
+    def with_record(self, call: Call, builder: TransactionBuilder, store: Store) -> TransactionBuilder:
+        self._call = call
+        changes = list(builder.changes(store.get))
+        if not changes:
+            return builder
+        record = self._record()
+        describe_changes(record, changes, call.method.rule.scope)
+        size_bytes = builder.size_bytes + len(builder) * OPERATION_BYTES_MAX + RECORD_BYTES_MAX
+        if len(builder) + 2 > OPERATIONS_MAX or size_bytes > call.member.settings.transaction_bytes_max:
+            self._too_large = record  # the writer may add an operation too
+            return builder
+        self._in_changes.append(record.meta.id)
+        return TransactionBuilder().extend(builder).create(record)  # a plan may give the same builder again
+
+    async def record_action(self, call: Call, subjects: Sequence[Any]) -> None:
+        self._call, self._acted = call, True
+        if is_dry_run(self._request):
+            return
+        record, is_admin = self._record(), call.access.rights.is_admin
+        describe_objects(record, subjects, call.method.rule.scope)
+        if not await self._recorder.store(record, ADMIN_WAIT_S_MAX if is_admin else WAIT_S_MAX) and not is_admin:
+            record.outcome, record.reason = AuditRecord.OUTCOME_FAILED, NOT_STORED
+            raise Refused(f"{NOT_STORED}, so only admins may do this for now; try again", Kind.UNAVAILABLE)
+
+    async def ended(self) -> None:
+        """A method that may change something leaves a record even if it wrote nothing."""
+        done = self._acted or self._in_changes or self._is_repeat or is_dry_run(self._request)
+        if self._too_large is not None or (self._call.method.rule.changes and not done):
+            record, self._too_large = self._too_large or self._record(), None
+            await self._recorder.store(record, ADMIN_WAIT_S_MAX)
+
+    async def ended_with(self, refused: Refused) -> None:
+        is_refusal = refused.kind is Kind.DENIED or refused.code in _OF_RIGHTS
+        if refused.kind is Kind.UNAVAILABLE and not is_refusal:
+            return  # it is tried again, here or by the caller
+        self._too_large = None
+        if not is_refusal and not self._is_failure():
+            return
+        if self._request is None:
+            with trio.move_on_after(REFUSAL_WAIT_S_MAX), contextlib.suppress(Refused, grpc.RpcError, OSError):
+                await self.receive()
+        record = self._record()
+        record.outcome = AuditRecord.OUTCOME_REFUSED if is_refusal else AuditRecord.OUTCOME_FAILED
+        record.reason = _reason(refused)
+        await self._recorder.store(record, REFUSAL_WAIT_S_MAX)
+
+    def close(self) -> None:
+        if self._too_large is not None:  # whether it was committed is not known
+            self._recorder.add(self._too_large)
+
+    def _is_failure(self) -> bool:
+        """Whether the call failed before it did anything, and would have left a record otherwise."""
+        rule, table = self._call.method.rule, self._call.member.store.table(AuditRecord)
+        matters = (rule.changes or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
+        return matters and not self._acted and not any(each in table for each in self._in_changes)
+
+    def _describe(self) -> AuditRecord:
+        self._described = AuditRecord(action=self._call.method.python_name.replace("_", "-"))
+        if self._request is not None:
+            describe_request(self._described, self._request)
+        return self._described
+
+    def _record(self) -> AuditRecord:
+        call, described = self._call, self._described or self._describe()
+        store, caller = call.member.store, call.caller
+        asked = caller.tenant or call.named_tenant or described.details.get("app.tenant", "")
+        actor, tenant = filed_under(store, caller, call.method.rule, asked)
+        record = new_record(actor, described.action, caller.origin or call.node_name(call.identity.node_id), tenant)
+        record.MergeFrom(described)
+        record.details.pop("app.tenant", None)
+        if asked not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
+            record.details[ASKED_TENANT] = safe_text(asked)
+        if caller.region:
+            record.details["region"] = safe_text(caller.region)
+        record.app = (
+            app_named(store, tenant or DEFAULT_TENANT, record.target) if call.method.rule.scope is Scope.TENANT else ""
+        )
+        return record
+
+
+def _reason(refused: Refused) -> str:
+    """Other messages may quote values of the request."""
+    if refused.code == MISSING_RIGHT and refused.kind is Kind.DENIED:
+        return safe_text(refused.message.partition(";")[0])
+    return refused.code or refused.kind.value
+
+
+def _refusal_in(error: BaseException) -> Refused | None:
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_refusal_in, error.exceptions)), None)
+    return error if isinstance(error, Refused) else None

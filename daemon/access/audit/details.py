@@ -1,0 +1,149 @@
+"""What a record says about a request and about the objects that it touched. Pure.
+
+Text is taken only from fields that are named here, so a new field with a password is left out by default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any
+
+from google.protobuf.descriptor import FieldDescriptor
+
+from daemon.access.audit.masking import safe_command, safe_text
+from daemon.state.history import change_word, kind_word_of, name_of
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto.audit_pb2 import AuditRecord
+from proto.rules.callers import Scope
+from raft.schema import TASK_REVISIONS, Owner, owner_of
+from raft.store import Change, Store
+
+OBJECTS_MAX = 16
+DETAILS_MAX = 16
+VALUES_MAX = 8  # of a repeated field
+DEPTH_MAX = 4
+
+# The first of these that a request has is its target.
+_TARGETS = (
+    *("target", "task_id", "service", "volume", "image", "registry", "policy", "run", "run_id", "app", "app.name"),
+    *("name", "node", "part.name", "schedule.meta.name", "provider.meta.name", "rule.meta.name", "tenant"),
+)
+_TEXTS = frozenset(
+    {
+        *_TARGETS,
+        *("nodes", "node_id", "host", "kind", "path", "signal", "user", "working_dir", "reason", "value", "uses"),
+        *("snapshot", "remove_snapshot", "restore", "clone", "move", "from_snapshot", "driver", "pool"),
+        *("remove_labels", "unbound", "credential_helper", "cluster", "cron", "tenants"),
+        *("provider", "issuer", "audience", "update", "group", "repository", "branch", "tag", "environment", "domains"),
+    }
+)
+_LEFT_OUT = frozenset(  # recorded in another way, or noise
+    {
+        "command",
+        "access",
+        "seal",
+        "size",
+        "origin",
+        "offset_bytes",
+        "services",
+        "networks",
+        "volumes",
+        "service_labels",
+        "files",
+    }
+)
+_NAMED_BY_ZERO = frozenset({"replicas"})
+_DRY_RUNS = ("plan_only", "dry_run", "status_only")
+
+
+def is_dry_run(request: Any) -> bool:
+    return any(getattr(request, name, False) is True for name in _DRY_RUNS)
+
+
+def describe_request(record: AuditRecord, request: Any) -> None:
+    """`request`: of a stream, its first message."""
+    if "start" in request.DESCRIPTOR.fields_by_name:
+        request = request.start
+    details: dict[str, list[str]] = {}
+    for name, value in islice(_fields(request, "", DEPTH_MAX), DETAILS_MAX * VALUES_MAX):
+        details.setdefault(name, []).append(value)
+    target = next((name for name in _TARGETS if name in details), None)
+    if target is not None:
+        record.target = safe_text(details.pop(target)[0])
+    for name, values in islice(details.items(), DETAILS_MAX):
+        record.details[name] = safe_text(",".join(values))
+    command = getattr(request, "command", ())
+    record.command.extend(safe_command(getattr(command, "values", command)))
+    if record.action == "exec" and (request.attach or request.HasField("debug")):
+        record.action = "attach" if record.details.pop("attach", "") else "debug"
+
+
+def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scope) -> None:
+    """Leaves out leases and revisions, and names tasks last: they follow from what was asked for."""
+    shown = (each for each in changes if each.table not in ("leases", TASK_REVISIONS))
+    named = sorted(shown, key=lambda each: each.table == "tasks")
+    describe_objects(record, [each.after or each.before for each in named], scope)
+    for subject, change in zip(record.objects, named, strict=False):
+        subject.change = change_word(change)
+
+
+def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope) -> None:
+    """A record that names objects of several tenants belongs to none. `scope`: of the method."""
+    if not subjects:
+        return
+    for each in subjects[:OBJECTS_MAX]:
+        record.objects.add(kind=kind_word_of(each), name=safe_text(name_of(each)), id=each.meta.id, app=app_of(each))
+    record.objects_omitted = len(subjects) - len(record.objects)
+    owned = [each for each in subjects if owner_of(each) is Owner.TENANT]
+    tenants = set(map(tenant_of, owned))
+    if len(tenants) > 1:
+        record.meta.tenant = ""
+    elif tenants and (scope is Scope.TENANT or len(owned) == len(subjects)):
+        record.meta.tenant = tenants.pop()
+    apps = set(filter(None, map(app_of, subjects)))
+    record.app = apps.pop() if len(apps) == 1 else ""
+
+
+def app_named(store: Store, tenant: str, target: str) -> str:
+    """The app that a call without objects was about, where its target tells."""
+    first, slash, _ = target.partition("/")
+    if store.table(objects.App).unique("name", (tenant, first)) is not None:
+        return first
+    found: list[Any] = list(filter(None, (store.get(kind, target) for kind in (objects.Task, objects.Service))))
+    if not found and target and not slash:
+        found = store.table(objects.Service).grouped(_name, target.partition(".")[0])
+    apps = {each.app for each in found if tenant_of(each) == tenant}
+    return apps.pop() if len(apps) == 1 else ""
+
+
+def _name(service: objects.Service) -> tuple[str]:
+    return (service.meta.name,)
+
+
+def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:
+    given = dict(message.ListFields())
+    given.update({each: 0 for each in message.DESCRIPTOR.fields if each.name in _NAMED_BY_ZERO and each not in given})
+    for field, content in given.items():
+        if field.name in _LEFT_OUT and field.type != FieldDescriptor.TYPE_BOOL:
+            continue
+        name = prefix + field.name
+        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+            yield from ((name, str(key)) for key in sorted(islice(content, VALUES_MAX)))  # never their values
+            continue
+        for value in islice(content, VALUES_MAX) if field.is_repeated else [content]:
+            if field.message_type is not None:
+                yield from _fields(value, f"{name}.", depth - 1) if depth > 1 else ()
+            elif (text := _scalar(field, value)) is not None:
+                yield name, text
+
+
+def _scalar(field: Any, value: Any) -> str | None:
+    if field.enum_type is not None:
+        known = field.enum_type.values_by_number.get(value)
+        prefix = field.enum_type.values[0].name.rpartition("_")[0] + "_"
+        return str(value) if known is None else known.name.removeprefix(prefix).lower()
+    if isinstance(value, str):
+        return value if field.name in _TEXTS else None
+    return None if isinstance(value, bytes) else str(value).lower()

@@ -1,0 +1,196 @@
+"""Stores the records that are not part of a change, from any voter."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+
+import grpc
+import trio
+
+from daemon.access.audit.folding import WINDOW_S, Folding
+from daemon.access.audit.masking import safe_text
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.disk_space import is_full
+from daemon.node.ids import new_id
+from daemon.node.rpc.errors import refusal
+from proto.audit_pb2 import AuditRecord, StoreAuditRequest
+from proto.process import clock
+from proto.process.grpc_trio import call
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.audit import record_line
+
+logger = logging.getLogger(__name__)
+
+ANONYMOUS = "anonymous"  # the actor of a caller who has not authenticated
+WAITING_MAX = 2_000  # records
+TOGETHER_MAX = 50  # records in one transaction
+TRY_S_MAX = 5.0
+RETRY_S = 0.5
+FULL_DISK_BYTES_MAX = 256 << 10  # of the state's reserve; the rest is for changes such as `rm`
+
+
+def is_recording(store: Store) -> bool:
+    return level_of(store) >= ACCESS_LEVEL
+
+
+def new_record(actor: str, action: str, origin: str, tenant: str = "") -> AuditRecord:
+    record = AuditRecord(unix_ms=clock.unix_ms(), actor=safe_text(actor), action=action, origin=origin)
+    record.meta.id, record.meta.tenant, record.outcome = new_id(), tenant, AuditRecord.OUTCOME_ALLOWED
+    return record
+
+
+@dataclass(eq=False)
+class _Waiting:
+    record: AuditRecord
+    stored: trio.Event = field(default_factory=trio.Event)
+    logged: bool = False
+
+    def log(self, why: str) -> None:
+        if not self.logged:
+            logger.warning("audit record %s is not stored (%s): %s", self.record.meta.id, why, record_line(self.record))
+        self.logged = True
+
+
+class Recorder:
+    """A record that cannot be stored goes to the daemon's log, and waits in memory until it can."""
+
+    def __init__(self, voter: VoterContext, statvfs: Callable[[Path], os.statvfs_result]) -> None:
+        self._voter = voter
+        self._statvfs = statvfs
+        self._waiting: deque[_Waiting] = deque()
+        self._folding = Folding()
+        self._added = trio.Event()
+        self._window_ends_s = float("inf")
+        self._problem = ""  # of the last try
+        self._full_disk_bytes = 0  # of the records that were stored since the disk became full
+
+    def note(
+        self, actor: str, action: str, *, origin: str = "", target: str = "", tenant: str = "", refused: str = ""
+    ) -> None:
+        """Records what happens outside the control API, such as a login. Does not wait, and never fails.
+
+        `actor`: ANONYMOUS unless it is proven, since floods are bounded per actor. `origin`: empty for this host.
+        `tenant`: whose admins may read it too. `refused`: the reason, without a secret; empty where it was allowed."""
+        record = new_record(actor, action, origin or self._voter.node_name(self._voter.identity.node_id), tenant)
+        record.target, record.reason = safe_text(target), safe_text(refused)
+        if refused:
+            record.outcome = AuditRecord.OUTCOME_REFUSED
+        self.add(record)
+
+    def add(self, record: AuditRecord) -> None:
+        self._enter(record)
+
+    async def store(self, record: AuditRecord, wait_s_max: float) -> bool:
+        """Whether it was stored in time. A repeat that is only counted waits for the records before it."""
+        waiting = self._enter(record)
+        if waiting is None:
+            return True
+        with trio.move_on_after(wait_s_max if waiting in self._waiting else 0):
+            await waiting.stored.wait()
+            return True
+        waiting.log(self._problem or "the leader is slow")
+        return False
+
+    async def commit(self, records: Sequence[AuditRecord]) -> None:
+        """On the leader; harmless to repeat. Raises Refused."""
+
+        def plan(store: Store, _now: int) -> TransactionBuilder:
+            builder = TransactionBuilder()
+            for record in records:
+                if record.meta.id not in store.table(AuditRecord):
+                    builder.create(record)
+            return builder
+
+        writer = self._voter.leading().writer
+        if self._is_disk_full():
+            size_bytes = self._full_disk_bytes + sum(each.ByteSize() for each in records)
+            if size_bytes > FULL_DISK_BYTES_MAX:
+                raise Refused("the leader's disk is full", Kind.EXHAUSTED)
+            self._full_disk_bytes = size_bytes
+        else:
+            self._full_disk_bytes = 0
+        await writer.carry_out(plan)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            while True:
+                self._added = trio.Event()
+                if trio.current_time() >= self._window_ends_s:
+                    self._end_window()
+                if not self._waiting:
+                    with trio.move_on_at(self._window_ends_s):
+                        await self._added.wait()
+                elif not await self._store_waiting():
+                    await trio.sleep(RETRY_S)
+        except trio.Cancelled:
+            self._end_window()
+            for waiting in self._waiting:
+                waiting.log("the daemon stops")
+            raise
+
+    def _is_disk_full(self) -> bool:
+        try:
+            disk = self._statvfs(self._voter.member.settings.state_folder)
+        except OSError:
+            return False
+        return is_full(disk)
+
+    def _enter(self, record: AuditRecord) -> _Waiting | None:
+        """Queues or folds the record. Returns the entry to wait for, if any."""
+        if not is_recording(self._voter.store):
+            return None
+        self._window_ends_s = min(self._window_ends_s, trio.current_time() + WINDOW_S)
+        self._added.set()
+        if self._folding.folds(record):
+            return self._waiting[-1] if self._waiting else None
+        return self._queue(record)
+
+    def _queue(self, record: AuditRecord) -> _Waiting:
+        waiting = _Waiting(record)
+        if len(self._waiting) < WAITING_MAX:
+            self._waiting.append(waiting)
+        else:
+            waiting.log(f"{WAITING_MAX} others are waiting")
+        return waiting
+
+    def _end_window(self) -> None:
+        for summary in self._folding.summaries():
+            self._queue(summary)
+        self._folding, self._window_ends_s = Folding(), float("inf")
+
+    async def _store_waiting(self) -> bool:
+        records = [each.record for each in islice(self._waiting, TOGETHER_MAX)]
+        try:
+            await self._send(records)
+        except Refused as refused:
+            self._problem = refused.message
+            for waiting in self._waiting:
+                waiting.log(refused.message)
+            return False
+        self._problem = ""
+        for _ in records:
+            self._waiting.popleft().stored.set()
+        return True
+
+    async def _send(self, records: Sequence[AuditRecord]) -> None:
+        voter = self._voter
+        leader = voter.leader()
+        if leader is None or leader.node_id == voter.identity.node_id:
+            await self.commit(records)
+            return
+        stub = voter.peers.host(leader.node_id, leader.address, leader.api_port)
+        try:
+            await call(stub.StoreAudit(StoreAuditRequest(records=records), timeout=TRY_S_MAX))  # type: ignore[arg-type]
+        except grpc.aio.AioRpcError as error:
+            raise refusal(error, "the leader does not answer") from error

@@ -1,0 +1,1 @@
+"""Deletes audit records that are too old or too many."""

@@ -1,0 +1,70 @@
+"""The leader deletes records that are too old or too many."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from functools import partial
+
+import trio
+
+from daemon.access.audit.index import TABLE, AuditIndex, Entry
+from daemon.access.audit.retention.plan import retention_of, to_delete
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop
+from proto import objects_pb2 as objects
+from proto.audit_pb2 import AuditRecord
+from proto.process import clock
+from raft.store import ChangeBatch, Store
+from raft.transaction import TransactionBuilder
+
+LOOK_S = 60.0
+DELETED_TOGETHER_MAX = 1_000
+CLOCK_JUMP_S_MIN = 3_600.0
+EXPIRY_PAUSE_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
+
+
+class Retention:
+    def __init__(self, voter: VoterContext, index: AuditIndex) -> None:
+        self._voter = voter
+        self._index = index
+        self._clock_offset_s = _clock_offset_s()
+        self._expires_from_s = -math.inf
+
+    def loop(self) -> Loop:
+        return Loop("audit retention", LOOK_S, self._trim, wakes=self._may_be_exceeded, settle_s=1.0)
+
+    def _may_be_exceeded(self, batch: ChangeBatch) -> bool:
+        tables = {change.table for change in batch.changes}
+        return "clusters" in tables or (TABLE in tables and self._is_full())
+
+    def _is_full(self) -> bool:
+        return self._index.size_bytes > retention_of(self._voter.store).bytes_max
+
+    async def _trim(self) -> None:
+        await self._index.catch_up()
+        retention, entries = retention_of(self._voter.store), self._index.entries
+        oldest_unix_ms = clock.unix_ms() - retention.age_ms_max if self._trusts_clock() else 0
+        if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETED_TOGETHER_MAX]):
+            return
+        excess = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
+        for first in range(0, len(excess), DELETED_TOGETHER_MAX):
+            await self._voter.leading().writer.carry_out(partial(_delete, excess[first : first + DELETED_TOGETHER_MAX]))
+
+    def _trusts_clock(self) -> bool:
+        before_s, self._clock_offset_s = self._clock_offset_s, _clock_offset_s()
+        if self._clock_offset_s - before_s >= CLOCK_JUMP_S_MIN:
+            self._expires_from_s = clock.monotonic_s() + EXPIRY_PAUSE_S
+        return clock.monotonic_s() >= self._expires_from_s
+
+
+def _delete(entries: Sequence[Entry], store: Store, _now_unix_ms: int) -> TransactionBuilder:
+    builder = TransactionBuilder()
+    for entry in entries:
+        if entry.id in store.table(AuditRecord):
+            builder.delete(AuditRecord(meta=objects.Meta(id=entry.id, version=entry.revision)))
+    return builder
+
+
+def _clock_offset_s() -> float:
+    return clock.unix_ms() / 1000 - clock.monotonic_s()

@@ -1,0 +1,55 @@
+"""Which records are deleted, so that the log stays within its age and size. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from operator import attrgetter
+
+from daemon.access.audit.index import Entry
+from proto import objects_pb2 as objects
+from proto.audit_pb2 import AuditRetention
+from raft.store import Store
+from spec.audit import AGE_MS_DEFAULT, BYTES_DEFAULT
+
+FILL_AFTER_TRIM = 0.9  # of the size, so that a full log is not trimmed for every record
+
+# Tenants share the room. Within a tenant, allowed calls share it with the others, and then the actors.
+_SHARES: Sequence[Callable[[Entry], Hashable]] = (attrgetter("tenant"), attrgetter("allowed"), attrgetter("actor"))
+
+
+def retention_of(store: Store) -> AuditRetention:
+    cluster = next(iter(store.table(objects.Cluster)), objects.Cluster())
+    return AuditRetention(
+        age_ms_max=cluster.audit_age_ms_max or AGE_MS_DEFAULT, bytes_max=cluster.audit_bytes_max or BYTES_DEFAULT
+    )
+
+
+def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> list[Entry]:
+    """`entries`: oldest first. Whoever has more than an equal share loses their oldest, and nobody else loses any."""
+    expired = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
+    recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
+    if _size(recent) <= bytes_max:
+        return expired
+    return [*expired, *_beyond(recent, int(bytes_max * FILL_AFTER_TRIM), _SHARES)]
+
+
+def _beyond(
+    entries: Sequence[Entry], room_bytes: int, shares: Sequence[Callable[[Entry], Hashable]]
+) -> Iterator[Entry]:
+    if not shares:
+        for entry in reversed(entries):
+            room_bytes -= entry.size_bytes
+            if room_bytes < 0:
+                yield entry
+        return
+    groups: dict[Hashable, list[Entry]] = {}
+    for entry in entries:
+        groups.setdefault(shares[0](entry), []).append(entry)
+    for done, group in enumerate(sorted(groups.values(), key=_size)):
+        lost = list(_beyond(group, room_bytes // (len(groups) - done), shares[1:]))
+        room_bytes -= _size(group) - _size(lost)
+        yield from lost
+
+
+def _size(entries: Sequence[Entry]) -> int:
+    return sum(entry.size_bytes for entry in entries)

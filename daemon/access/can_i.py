@@ -1,0 +1,104 @@
+"""Answers `auth can-i` by the rules that decide real calls. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from daemon.access.admission import Access, admit
+from daemon.access.privileged_services import check_entry
+from daemon.access.rights import Rights
+from daemon.access.views import may_use, reading_view, use_name
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import CONTROL
+from daemon.state import lookup
+from daemon.state.tasks import ended
+from daemon.state.tenants import app_of
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
+from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
+from proto.rules.roles import SHARED_KINDS, Verb, scope_text
+from raft.store import Store
+from spec.app import app_name_problem
+
+
+def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> CheckAccessReply:
+    """`store`: the whole one. The answer is the same for what the caller cannot see and what does not exist."""
+    rule = _rule(request.action)
+    reply = CheckAccessReply(verb=rule.verb.value)
+    try:
+        access = _admit(store, rights, rule, request)
+        if rule.scope is Scope.TENANT and not rights.has(rule.verb, access.tenant):
+            reply.reason = _check_within_tenant(store, access, request.object[:256])
+        if rule.verb is Verb.EXEC:
+            _check_entry(store, access, request.object[:256])
+        reply.allowed = True
+    except Refused as refused:
+        if refused.kind is not Kind.DENIED:
+            raise
+        reply.reason = refused.message
+    return reply
+
+
+def _admit(store: Store, rights: Rights, rule: Rule, request: CheckAccessRequest) -> Access:
+    """As `admit`, whose refusal can only guess the app."""
+    try:
+        return admit(store, rights, rule, request.tenant)
+    except Refused as refused:
+        grants = [grant for grant in rights.grants if not grant.tenant or request.tenant in ("", grant.tenant)]
+        tenants = {grant.tenant for grant in grants}
+        only_apps = len(tenants) == 1 and all(grant.app for grant in grants)
+        if refused.kind is Kind.DENIED and rule.scope is Scope.TENANT and request.object and only_apps:
+            _check_within_tenant(store, Access(rights, rule.verb, tenants.pop(), confined=True), request.object[:256])
+        raise
+
+
+def _rule(action: str) -> Rule:
+    if rule := METHODS[CONTROL.full_name].get(action):
+        return rule
+    try:
+        verb = Verb(action)
+    except ValueError:
+        raise Refused(f"{action[:64]!r} is neither a right nor a method of this version") from None
+    return Rule(OPERATORS, verb is not Verb.VIEW, verb, Scope.CLUSTER if verb is Verb.ADMIN else Scope.TENANT)
+
+
+def _check_within_tenant(store: Store, access: Access, named: str) -> str:
+    """For a caller who has the verb in some apps only. Raises Refused; returns a limit to mention."""
+    rights, verb, tenant = access.rights, access.verb, access.tenant
+    grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
+    if not named:
+        return "only in " + " and ".join(scope_text(grant.tenant, grant.app) for grant in grants)
+    if verb in (Verb.VIEW, Verb.DEPLOY) and any(named in grant.uses for grant in grants):
+        return ""
+    found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
+    first = named.partition("/")[0]
+    app = app_of(found[0]) if found else "" if first in SHARED_KINDS else first
+    if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
+        return ""
+    raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
+
+
+def _check_entry(store: Store, access: Access, named: str) -> None:
+    try:
+        tasks = lookup.find_tasks(reading_view(store, access), named) if named else []
+    except Refused:
+        return
+    for task in tasks:
+        if not ended(task):
+            check_entry(store, access.rights, task, debug=False)
+
+
+def _find(view: Store, named: str) -> Sequence[Any]:
+    kind, _, name = named.partition("/")
+    if files := [each for each in view.table(objects.TaskFile) if use_name(each) == named]:
+        return files
+    with contextlib.suppress(Refused):
+        return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, named)]
+    with contextlib.suppress(Refused):
+        return [*lookup.find_services(view, named)]
+    with contextlib.suppress(Refused):
+        return [*lookup.find_tasks(view, named)]
+    return []

@@ -1,0 +1,171 @@
+"""What a token must say to be valid, and which rules it meets. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from daemon.node.errors import Kind, Refused
+from proto.oidc_pb2 import OidcProvider, OidcRule
+
+Claims = Mapping[str, Any]
+
+CLOCK_SKEW_S_MAX = 120
+SUBJECT_CHARACTERS_MAX = 1024
+GROUPS_SHOWN_MAX = 10
+
+
+@dataclass(frozen=True)
+class Platform:
+    """A CI system. Only someone with write access can start a job by one of `triggers`. Jobs for pull requests also
+    carry the repository's name and that of a branch, but may run the code of a fork."""
+
+    issuer: str
+    repository_claim: str
+    trigger_claim: str
+    triggers: tuple[str, ...]
+
+
+PLATFORMS = {
+    OidcProvider.KIND_GITHUB: Platform(
+        "https://token.actions.githubusercontent.com",
+        "repository",
+        "event_name",
+        ("push", "create", "release", "schedule", "deployment", "workflow_dispatch", "repository_dispatch"),
+    ),
+    OidcProvider.KIND_GITLAB: Platform(
+        "https://gitlab.com",
+        "project_path",
+        "pipeline_source",
+        ("push", "web", "schedule", "api", "trigger", "pipeline"),
+    ),
+}
+
+
+def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> None:
+    """OpenID Connect Core, section 3.1.3.7. Raises Refused (DENIED)."""
+    issuer, subject, audiences = claims.get("iss"), claims.get("sub"), values_of(claims, "aud")
+    if not isinstance(issuer, str) or issuer.rstrip("/") != provider.issuer:
+        raise _denied(f"was issued by {shown(issuer)}, not by {provider.issuer}")
+    if provider.audience not in audiences or isinstance(claims["aud"], dict):
+        raise _denied(f"has the audience {shown(', '.join(audiences))}; this cluster expects {provider.audience!r}")
+    if provider.kind == OidcProvider.KIND_LOGIN and claims.get("azp", provider.audience) != provider.audience:
+        raise _denied(f"was issued to the client {shown(claims['azp'])}, not to {provider.audience!r}")
+    if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
+        raise _denied("has no usable subject")
+    expires, begins = _time(claims, "exp", None), max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
+    if now_unix_s >= expires + CLOCK_SKEW_S_MAX:
+        raise _denied(f"expired {now_unix_s - expires:.0f} s ago by the leader's clock")
+    if now_unix_s < begins - CLOCK_SKEW_S_MAX:
+        raise _denied(f"is valid only in {begins - now_unix_s:.0f} s; check the leader's clock")
+
+
+def values_of(claims: Claims, name: str) -> list[str]:
+    """A claim as a list of strings. A name that is no claim itself is a path: `realm_access.roles`."""
+    value = _at(claims, name)
+    items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
+    flat = [each for item in items for each in (item if isinstance(item, list) else [item])]
+    return [str(each).lower() if isinstance(each, bool) else str(each) for each in flat if isinstance(each, str | int)]
+
+
+def matches(pattern: str, text: str) -> bool:
+    """`*` stands for any characters but `/`, and `**` for any at all. Takes linear time for each part."""
+    reached = {0}
+    for part in re.split(r"(\*+)", pattern):
+        if part.startswith("*"):
+            for index in range(len(text)):
+                if index in reached and (part != "*" or text[index] != "/"):
+                    reached.add(index + 1)
+        else:
+            reached = {index + len(part) for index in reached if text.startswith(part, index)}
+    return len(text) in reached
+
+
+def matching_rules(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> list[OidcRule]:
+    platform = PLATFORMS.get(provider.kind)
+    met = [rule for rule in rules if _meets(provider, rule, claims)]
+    if platform is None or _text(claims, platform.trigger_claim) in platform.triggers:
+        return met
+    return [rule for rule in met if platform.trigger_claim in rule.claims]
+
+
+def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> str:
+    """Why no rule matches. Anybody with an account at the provider may read it, so it quotes only the token."""
+    name = provider.meta.name
+    if (platform := PLATFORMS.get(provider.kind)) is not None:
+        job = {key: value for key, value in job_of(provider, claims).items() if value}
+        trigger = _text(claims, platform.trigger_claim)
+        said = ", ".join(f"{key} {shown(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items())
+        if any(_meets(provider, rule, claims) for rule in rules):
+            return (
+                f"this job ({said}) may run code from a fork; it matches only a rule of provider {name} "
+                f"that has --claim {platform.trigger_claim}=..."
+            )
+        return (
+            f"no rule of provider {name} matches this job ({said}); an admin adds one with `fairway auth rule create`"
+        )
+    groups = values_of(claims, provider.groups_claim)
+    if groups:
+        more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
+        said = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
+    elif provider.groups_claim in values_of(claims, "_claim_names"):
+        said = "you are in too many groups for its tokens; have it send only those that are assigned to the application"
+    else:
+        said = f"it sent no claim {provider.groups_claim!r}; check its --scope and --groups-claim"
+    return f"no rule of provider {name} gives you access ({said}); an admin adds one with `fairway auth rule create`"
+
+
+def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
+    """By the names of a rule's fields; empty where the job has none."""
+    ref, ref_type = _text(claims, "ref"), _text(claims, "ref_type")
+    if provider.kind == OidcProvider.KIND_GITLAB:
+        ref = _text(claims, "ref_path") or {"branch": "refs/heads/", "tag": "refs/tags/"}.get(ref_type, "refs/?/") + ref
+    return {
+        "repository": _text(claims, PLATFORMS[provider.kind].repository_claim).lower(),
+        "branch": ref.removeprefix("refs/heads/") if ref.startswith("refs/heads/") else "",
+        "tag": ref.removeprefix("refs/tags/") if ref.startswith("refs/tags/") else "",
+        "environment": _text(claims, "environment"),
+    }
+
+
+def shown(value: object) -> str:
+    """Another party's text, fit for a message."""
+    return repr(str(value)[:200])
+
+
+def _meets(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
+    if provider.kind in PLATFORMS:
+        for field, value in job_of(provider, claims).items():
+            if (pattern := getattr(rule, field)) and not (value and matches(pattern, value)):
+                return False
+    elif rule.group and rule.group not in values_of(claims, provider.groups_claim):
+        return False
+    if "email" in rule.claims and values_of(claims, "email_verified") != ["true"]:
+        return False
+    return all(any(matches(pattern, each) for each in values_of(claims, name)) for name, pattern in rule.claims.items())
+
+
+def _at(value: Any, path: str) -> Any:
+    if not isinstance(value, Mapping):
+        return None
+    if path in value:
+        return value[path]
+    inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    return next((each for each in inner if each is not None), None)
+
+
+def _text(claims: Claims, name: str) -> str:
+    return value if isinstance(value := claims.get(name), str) else ""
+
+
+def _time(claims: Claims, name: str, default: float | None) -> float:
+    value = claims.get(name, default)
+    if isinstance(value, bool) or not isinstance(value, int | float) or not abs(value) < 2**53:
+        raise _denied(f"has no valid time in {name!r}")
+    return value
+
+
+def _denied(problem: str) -> Refused:
+    return Refused(f"the token {problem}", Kind.DENIED)

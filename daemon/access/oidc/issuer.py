@@ -1,0 +1,250 @@
+"""The leader as a client of one identity provider: discovery, keys, and the OAuth 2.0 endpoints."""
+
+from __future__ import annotations
+
+import base64
+import importlib
+import json
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote_plus, urlsplit
+
+import trio
+
+from daemon.access.oidc.claims import Claims, check_claims, shown, values_of
+from daemon.access.oidc.http import Request, Web
+from daemon.access.oidc.providers import url_problem
+from daemon.node.errors import Kind, Refused
+from proto.oidc_pb2 import OidcProvider, OidcReply
+from proto.process import clock
+from proto.rules.addresses import is_loopback
+
+FRESH_S = 600.0  # then a key that the provider has withdrawn is no longer accepted
+STALE_S_MAX = 24 * 3600.0  # how long cached keys are used while the provider is down
+REFETCH_S_MIN = 10.0  # after a failure, and between two tokens with unknown keys
+REQUESTS_AT_ONCE_MAX = 16
+SCOPES = ("profile", "email", "groups", "offline_access")  # asked for where the provider has them
+
+
+class OAuthError(Refused):
+    """An error response (RFC 6749, section 5.2); `code` is its `error`."""
+
+
+@dataclass(frozen=True)
+class _Discovered:
+    configuration: Mapping[str, Any]
+    keys: list[Any]
+    at_s: float
+
+
+class Issuer:
+    """For one version of a provider's settings. All methods raise Refused: UNAVAILABLE where a retry may help."""
+
+    def __init__(self, provider: OidcProvider, client_secret: str, web: Web) -> None:
+        self.provider = provider
+        self._client_secret = client_secret
+        self._web = web
+        self._known: _Discovered | None = None
+        self._fetching = trio.Lock()
+        self._failure: Refused | None = None
+        self._failed_s = self._missed_s = -math.inf
+        self._requests = 0
+
+    async def check(self) -> None:
+        """Checks that the provider has the endpoints that its kind needs."""
+        await self._discovered()
+        if self.provider.kind == OidcProvider.KIND_LOGIN:
+            await self._endpoint("device_authorization_endpoint")
+            await self._endpoint("token_endpoint")
+
+    async def verify(self, token: str) -> Claims:
+        signatures = await _signatures()
+        claims: Claims | None = signatures.verified_claims(token, (await self._discovered()).keys)
+        if claims is None:
+            claims = signatures.verified_claims(token, (await self._discovered(key_missed=True)).keys)
+        if claims is None:
+            if self._failure is not None:
+                raise Refused(self._failure.message, Kind.UNAVAILABLE)
+            raise Refused(f"the token is not signed by any key of {self.provider.issuer}", Kind.DENIED)
+        check_claims(self.provider, claims, clock.unix_s())
+        return claims
+
+    async def begin_login(self, code_challenge: str) -> OidcReply.Device:
+        offered = await self._offered("scopes_supported") or [scope for scope in SCOPES if scope != "groups"]
+        scopes = self.provider.scopes or [scope for scope in SCOPES if scope in offered]
+        form = {"scope": " ".join(dict.fromkeys(["openid", *scopes]))}
+        if await self._has_pkce():
+            form |= {"code_challenge": code_challenge, "code_challenge_method": "S256"}
+        answer = await self._post("device_authorization_endpoint", form)
+        device = OidcReply.Device(
+            device_code=_text(answer, "device_code"),
+            user_code=_text(answer, "user_code"),
+            verification_uri=_text(answer, "verification_uri") or _text(answer, "verification_url"),
+            verification_uri_complete=_text(answer, "verification_uri_complete"),
+            expires_in_s=_seconds(answer, "expires_in", 600),
+            interval_s=_seconds(answer, "interval", 5),
+        )
+        if not (device.device_code and device.user_code and device.verification_uri):
+            raise self._unusable("its answer lacks the device code, the user code or the address to visit")
+        return device
+
+    async def redeem(self, device_code: str, code_verifier: str) -> Mapping[str, Any]:
+        form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": device_code}
+        if await self._has_pkce():
+            form["code_verifier"] = code_verifier
+        return await self._post("token_endpoint", form)
+
+    async def refresh(self, refresh_token: str) -> Mapping[str, Any]:
+        return await self._post("token_endpoint", {"grant_type": "refresh_token", "refresh_token": refresh_token})
+
+    async def revoke(self, refresh_token: str) -> None:
+        if "revocation_endpoint" in (await self._discovered()).configuration:
+            await self._post("revocation_endpoint", {"token": refresh_token, "token_type_hint": "refresh_token"})
+
+    async def person(self, tokens: Mapping[str, Any], wanted: list[str]) -> Claims:
+        """The claims of a token response. Userinfo is asked only where the ID token lacks one that is `wanted`, or
+        where there is none, as a refresh allows."""
+        claims = await self.verify(token) if (token := _text(tokens, "id_token")) else {}
+        if claims and all(values_of(claims, name) for name in wanted):
+            return claims
+        more = await self._userinfo(_text(tokens, "access_token"))
+        if not claims and not _text(more, "sub"):
+            raise self._unusable("it sent no ID token, and its userinfo endpoint does not say who logged in")
+        if claims and more and more.get("sub") != claims["sub"]:
+            raise self._unusable("its userinfo endpoint describes somebody other than the ID token")
+        if "email" in claims and claims["email"] != more.get("email"):
+            more = {name: value for name, value in more.items() if name != "email_verified"}
+        return {**more, **claims}
+
+    async def _userinfo(self, access_token: str) -> Mapping[str, Any]:
+        usable = access_token and access_token.isascii() and access_token.isprintable()
+        if not usable or "userinfo_endpoint" not in (await self._discovered()).configuration:
+            return {}
+        url = await self._endpoint("userinfo_endpoint")
+        status, answer = await self._send(url, authorization=f"Bearer {access_token}")
+        return answer if status == 200 else {}
+
+    async def _has_pkce(self) -> bool:
+        return "S256" in await self._offered("code_challenge_methods_supported")
+
+    async def _offered(self, name: str) -> list[str]:
+        return values_of((await self._discovered()).configuration, name)
+
+    async def _post(self, endpoint: str, form: Mapping[str, str]) -> Mapping[str, Any]:
+        url, client, secret = await self._endpoint(endpoint), self.provider.audience, self._client_secret
+        form = {**form, "client_id": client}
+        ways = [(form, "")]
+        if secret:  # providers list both ways, and then take only the one that the client was registered with
+            basic = base64.b64encode(f"{quote_plus(client)}:{quote_plus(secret)}".encode()).decode()
+            ways = [(form, f"Basic {basic}"), ({**form, "client_secret": secret}, "")]
+            offered = await self._offered("token_endpoint_auth_methods_supported")
+            if "client_secret_post" in offered and "client_secret_basic" not in offered:
+                del ways[0]
+        for fields, authorization in ways:
+            status, answer = await self._send(url, fields, authorization)
+            if status != 401 and answer.get("error") not in ("invalid_client", "unauthorized_client"):
+                break
+        if error := _text(answer, "error"):
+            said = f"{error}: {answer['error_description']}" if _text(answer, "error_description") else error
+            for name in ("device_code", "refresh_token", "token"):
+                said = said.replace(form[name], "...") if form.get(name) else said
+            said = said.replace(secret, "...") if secret else said
+            raise OAuthError(f"{self.provider.issuer} refused with {shown(said)}", Kind.NOT_POSSIBLE, error)
+        if not 200 <= status < 300:
+            raise self._unusable(f"its {endpoint} answers with status {status}")
+        return answer
+
+    async def _endpoint(self, name: str) -> str:
+        return self._url_in((await self._discovered()).configuration, name)
+
+    def _url_in(self, configuration: Mapping[str, Any], name: str) -> str:
+        url = _text(configuration, name)
+        if not url:
+            raise self._unusable(f"its configuration has no {name}")
+        if problem := url_problem(url):
+            raise self._unusable(f"its {name} {problem}")
+        if is_loopback(urlsplit(url).hostname or "") and not is_loopback(urlsplit(self.provider.issuer).hostname or ""):
+            raise self._unusable(f"its {name} is a loopback address")
+        return url
+
+    async def _discovered(self, key_missed: bool = False) -> _Discovered:
+        """One caller fetches; those who can do with what is known do not wait for it."""
+        if not key_missed and (known := self._within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
+            return known
+        async with self._fetching:
+            now_s = trio.current_time()
+            due = now_s - self._missed_s >= REFETCH_S_MIN if key_missed else self._within(FRESH_S) is None
+            if due and now_s - self._failed_s >= REFETCH_S_MIN:
+                self._missed_s = now_s if key_missed else self._missed_s
+                try:
+                    self._known, self._failure = await self._fetch(), None
+                except Refused as refused:
+                    self._failure, self._failed_s = refused, trio.current_time()
+        if known := self._within(STALE_S_MAX):
+            return known
+        assert self._failure is not None
+        raise Refused(self._failure.message, self._failure.kind)
+
+    def _within(self, age_s: float) -> _Discovered | None:
+        return self._known if self._known and trio.current_time() - self._known.at_s < age_s else None
+
+    async def _fetch(self) -> _Discovered:
+        configuration = await self._get(f"{self.provider.issuer}/.well-known/openid-configuration")
+        if _text(configuration, "issuer").rstrip("/") != self.provider.issuer:
+            raise self._unusable(f"it calls itself {shown(configuration.get('issuer'))}; use that as --issuer")
+        key_set = await self._get(self._url_in(configuration, "jwks_uri"))
+        keys = await trio.to_thread.run_sync((await _signatures()).signing_keys, key_set)
+        if not keys:
+            raise self._unusable("it publishes no RSA, EC or OKP key for signatures")
+        return _Discovered(configuration, keys, trio.current_time())
+
+    async def _get(self, url: str) -> Mapping[str, Any]:
+        status, answer = await self._send(url)
+        if status != 200 or not answer:
+            raise self._unusable(f"{shown(url)} answers with status {status} instead of a JSON document")
+        return answer
+
+    async def _send(
+        self, url: str, form: Mapping[str, str] | None = None, authorization: str = ""
+    ) -> tuple[int, Mapping[str, Any]]:
+        """The answer is empty where it is no JSON object."""
+        issuer = self.provider.issuer
+        if self._requests >= REQUESTS_AT_ONCE_MAX:
+            raise Refused(f"{REQUESTS_AT_ONCE_MAX} requests are waiting for {issuer}; try again", Kind.UNAVAILABLE)
+        self._requests += 1
+        try:
+            status, body = await self._web.send(Request(url, self.provider.ca_pem, form, authorization))
+        except OSError as error:
+            raise Refused(f"the leader cannot reach {issuer}: {error}", Kind.UNAVAILABLE) from error
+        finally:
+            self._requests -= 1
+        try:
+            answer = json.loads(body)
+        except (ValueError, RecursionError):
+            answer = None
+        answer = answer if isinstance(answer, dict) else {}
+        code = answer.get("error")
+        if status >= 500 or code == "temporarily_unavailable" or (status == 429 and code != "slow_down"):
+            raise Refused(f"{issuer} answers with status {status}; try again", Kind.UNAVAILABLE)
+        return status, answer
+
+    def _unusable(self, problem: str) -> Refused:
+        return Refused(f"{self.provider.issuer} cannot be used: {problem}", Kind.NOT_POSSIBLE)
+
+
+async def _signatures() -> Any:
+    """In a thread, as the first import of joserfc takes long."""
+    return await trio.to_thread.run_sync(importlib.import_module, "daemon.access.oidc.signatures")
+
+
+def _text(answer: Mapping[str, Any], name: str) -> str:
+    value = answer.get(name)
+    return value.encode(errors="replace").decode() if isinstance(value, str) else ""
+
+
+def _seconds(answer: Mapping[str, Any], name: str, default: int) -> int:
+    """Some providers send numbers as strings."""
+    text = str(answer.get(name))
+    return min(int(text), 3600) or default if text.isdecimal() and len(text) < 10 else default

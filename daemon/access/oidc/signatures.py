@@ -1,0 +1,63 @@
+"""Checks the signature of a JSON Web Token against a provider's keys. Pure; imported when first needed."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from joserfc import jwk, jws
+from joserfc.errors import JoseError
+
+from daemon.node.errors import Kind, Refused
+
+# Never `none`, and no HMAC: its key would be something that others know too.
+ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "Ed25519")
+TOKEN_BYTES_MAX = 48 << 10
+KEYS_MAX = 100
+_MALFORMED = (JoseError, ValueError, TypeError, KeyError, AttributeError, RecursionError)
+
+
+class _Registry(jws.JWSRegistry):
+    max_header_length = 8 << 10  # some providers put their certificate chain there
+    max_signature_length = 2 << 10
+
+
+_REGISTRY = _Registry(algorithms=ALGORITHMS, strict_check_header=False)
+
+
+def signing_keys(key_set: Any) -> list[jwk.Key]:
+    """Leaves out keys that are malformed, of an unknown type or not for signatures (RFC 7517, section 5)."""
+    listed = key_set.get("keys")
+    found = []
+    for each in listed[:KEYS_MAX] if isinstance(listed, list) else ():
+        with contextlib.suppress(*_MALFORMED):
+            if each["kty"] in ("RSA", "EC", "OKP") and each.get("use", "sig") == "sig":
+                found.append(jwk.import_key(each, each["kty"]))
+    return found
+
+
+def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | None:
+    """None where none of the keys signed it. Raises Refused (DENIED) for what is no acceptable token."""
+    if len(token) > TOKEN_BYTES_MAX:
+        raise Refused(f"the token is larger than {TOKEN_BYTES_MAX >> 10} KiB", Kind.DENIED)
+    try:
+        signed = jws.extract_compact(token.encode(), registry=_REGISTRY)
+        algorithm, key_id = signed.headers()["alg"], signed.headers().get("kid")
+        claims = json.loads(signed.payload)
+    except _MALFORMED:
+        claims = None
+    if not isinstance(claims, dict):
+        raise Refused("the token is not a signed JSON Web Token", Kind.DENIED)
+    if algorithm not in ALGORITHMS:
+        raise Refused(
+            f"the token's algorithm {str(algorithm)[:16]!r} is not accepted; the provider must sign with a private key",
+            Kind.DENIED,
+        )
+    for key in keys:
+        if key_id is None or key.kid in (None, key_id):
+            with contextlib.suppress(*_MALFORMED):
+                if jws.validate_compact(signed, key, registry=_REGISTRY):
+                    return claims
+    return None

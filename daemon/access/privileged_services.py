@@ -1,0 +1,188 @@
+"""Keeps limited callers out of services that have more of their host than an admin has delegated. Pure.
+
+Whoever can change what a service runs, or run something in it, has all its permissions. An admin who allowed one for
+their own deploys has not decided that, so only permissions that were given to the tenant by name count here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import replace
+
+from daemon.access.rights import Rights
+from daemon.node.errors import Kind, Refused
+from daemon.state import constraints
+from daemon.state.draft import Draft
+from daemon.state.permissions import (
+    ADDRESS,
+    CAPABILITY,
+    DELEGATED_SCOPE,
+    LIMITED,
+    Ask,
+    Asker,
+    asks,
+    permissions_of,
+    permitted_as,
+    reachable_asks,
+    refused_on,
+)
+from daemon.state.task_spec import spec_of
+from daemon.state.tenants import Strictness, deployed_to, isolated_tenant, name_in_cluster
+from daemon.state.volume_group import users_of
+from daemon.workloads.deploy.implied_permissions import Specs, deployed_specs, implied_asks
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Grant
+from raft.store import Change, Store
+from raft.view import whole
+from spec.volumes.backup_recipes import has_dump
+from spec.words import names_text
+
+NAMES_SHOWN_MAX = 10
+Lack = tuple[Ask, Asker]
+
+
+def check_host_powers(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
+    """Of a limited caller's changes in one tenant. Scaling, restarting and removing run nothing new. Raises Refused."""
+    services = [(each.before, each.after) for each in changes if isinstance(each.after, objects.Service)]
+    apps: dict[str, dict[str, objects.ServiceSpec]] = {}
+    for _, after in services:
+        asker = _asker(after)
+        if after.app not in apps:
+            apps[after.app] = dict(deployed_specs(store, asker))
+        apps[after.app][after.meta.name] = after.spec
+    for before, after in services:
+        known = before if isinstance(before, objects.Service) else None
+        if known is None or _what_runs(known) != _what_runs(after):
+            lacking = _lacking(store, after, apps[after.app])
+            _refuse(
+                rights, f"change what {after.app}/{after.meta.name} runs", [*lacking, *_addresses(store, known, after)]
+            )
+    for change in changes:
+        if isinstance(volume := change.after, objects.Volume) and _begins_load(change.before, volume):
+            for service, _ in users_of(Draft(store, 0, str), volume):
+                if has_dump(service.spec.backup):
+                    lacking = _lacking(store, service, deployed_specs(store, _asker(service)))
+                    _refuse(rights, f"load a dump into {service.app}/{service.meta.name}", lacking)
+
+
+def _begins_load(before: object, after: objects.Volume) -> bool:
+    """A client such as psql runs shell commands from its input."""
+    run = after.backup_status.run
+    return run.load and not (isinstance(before, objects.Volume) and before.backup_status.run.id == run.id)
+
+
+def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -> None:
+    """For exec, cp and port-forward, and a container for debugging. Raises Refused."""
+    if rights.is_admin:
+        return
+    asker = replace(Asker.of(task), scope=DELEGATED_SCOPE)
+    tasks = store.table(objects.Task).by("app", (asker.tenant, asker.app))
+    owner = store.get(objects.Task, task.shares_with)
+    beside = [each for each in tasks if each.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
+    specs = {each.service: spec_of(each) for each in filter(None, (*beside, owner, task))}
+    powers = list(_powers(store, asker, spec_of(task), specs))
+    if (
+        debug
+        and not spec_of(task).container.privileged
+        and any(each.container.host_processes for each in specs.values())
+    ):
+        powers.append((Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
+    node, permissions = store.get(objects.Node, task.node_id) or objects.Node(), permissions_of(store)
+    lacking = [(ask, who) for ask, who in powers if refused_on(node, [ask], who, permissions)]
+    _refuse(rights, f"enter {task.app}/{task.meta.name}", lacking)
+
+
+def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
+    """What changes for tenants that are not isolated when an account gets these grants. `store`: without them."""
+    store, given = whole(store), deployed_to(grants)
+    strictness, found = Strictness(store), []
+    for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
+        if name in strictness or given.isdisjoint(("", name)):
+            continue
+        services = [each for each in store.table(objects.Service) if each.meta.tenant == name and not each.removing]
+        found.append(
+            f"tenant {name} is strict from now on: capabilities, unconfined profiles, log receivers on hosts and "
+            "floating addresses need a permission, and new tasks get Fairway's AppArmor profile"
+        )
+        if blocked := [each for each in services if _needs_permission(store, each)]:
+            found.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
+        if closed := [each for each in services if _lacking(store, each, deployed_specs(store, _asker(each)))]:
+            found.append(
+                f"only admins of the cluster can change or enter {_names(closed)}, which may use more of the host than "
+                f"other tasks; `fairway allow ... --tenant {name}` opens a service to the others"
+            )
+    return found
+
+
+def _names(services: Sequence[objects.Service]) -> str:
+    names = sorted(map(name_in_cluster, services))
+    return names_text(names, "services", NAMES_SHOWN_MAX)
+
+
+def _needs_permission(store: Store, service: objects.Service) -> bool:
+    asker = Asker(service.meta.tenant, service.app, service.meta.name, strict=True)
+    asked = [ask for ask in asks(service.spec.container) if ask.kind in LIMITED]
+    return all(refused_on(node, asked, asker, permissions_of(store)) for node in store.table(objects.Node))
+
+
+def _asker(service: objects.Service) -> Asker:
+    return Asker(service.meta.tenant, service.app, permitted_as(service.meta.name, service.spec), DELEGATED_SCOPE)
+
+
+def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
+    spec = deepcopy(service.spec)
+    spec.replicas = spec.restarted = 0
+    spec.ClearField("zones")
+    return service.image_digest, spec
+
+
+def _powers(store: Store, asker: Asker, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Lack]:
+    """With those of the services that share its processes, which /proc/PID/root leads to."""
+    for ask in (
+        *reachable_asks(spec.container),
+        *implied_asks(store, isolated_tenant(store, asker.tenant), spec, specs),
+    ):
+        yield ask, asker
+    owners = {asker.service, spec.container.sharing.processes} - {""}
+    for name, other in sorted(specs.items()):
+        if name != asker.service and (name in owners or other.container.sharing.processes in owners):
+            for ask in reachable_asks(other.container):
+                yield replace(ask, why=f"by way of {name}"), replace(asker, service=permitted_as(name, other))
+
+
+def _lacking(store: Store, service: objects.Service, specs: Specs) -> list[Lack]:
+    """On any host that the scheduler may choose, which goes by all permissions and not only by the delegated ones."""
+    asker, spec = _asker(service), service.spec
+    powers = list(_powers(store, asker, spec, specs))
+    if not powers:
+        return []
+    permissions, needed = permissions_of(store), constraints.parse_all(spec.constraints)
+    placed_as = replace(Asker.deploying(store, asker.tenant, asker.app, asker.service), strict=False)
+    nodes = [
+        node
+        for node in store.table(objects.Node)
+        if constraints.misfit(needed, asker.tenant, node) is None
+        and not refused_on(node, asks(spec.container), placed_as, permissions)
+    ] or [objects.Node()]
+    return [(ask, who) for ask, who in powers if any(refused_on(node, [ask], who, permissions) for node in nodes)]
+
+
+def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Lack]:
+    """An isolated tenant has a grant for its floating addresses instead."""
+    if isolated_tenant(store, after.meta.tenant) is not None:
+        return []
+    had, asker = before.spec.floating_addresses if before is not None else (), _asker(after)
+    asked = [Ask(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
+    return [(ask, asker) for ask in refused_on(objects.Node(), asked, asker, permissions_of(store))]
+
+
+def _refuse(rights: Rights, what: str, lacking: Sequence[Lack]) -> None:
+    if lacking:
+        lines = [
+            f"{rights.actor} may not {what}, since that would let them:",
+            *dict.fromkeys(f"  {ask.words}" for ask, _ in lacking),
+            "an admin who trusts them with this runs:",
+            *dict.fromkeys(f"  {ask.command(asker)}" for ask, asker in lacking),
+        ]
+        raise Refused("\n".join(lines), Kind.DENIED)

@@ -1,0 +1,191 @@
+"""Bounds the calls and streams of each limited caller and of each tenant, so that none of them starves the others.
+
+One thread serves all callers. Whoever is above the rate is slowed down rather than refused, since a client that is
+refused at once only calls again sooner.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import trio
+
+from daemon.access.rights import Rights, rights_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import Method
+from daemon.state.quota import quota_of
+from proto.process import clock
+from proto.process.leaky_bucket import LeakyBucket
+from proto.rules.callers import Runs
+from proto.rules.metadata import TOO_FAST
+from raft.store import Store
+from spec.app import DEFAULT_TENANT
+
+CALLS_PER_SECOND_DEFAULT = 50
+STREAMS_DEFAULT = 128
+TENANT_FACTOR = 2  # all identities of a tenant together may do this many times what one may
+BURST_S = 10.0  # unused calls are saved up for so long
+WAIT_S_MAX = 10.0
+REFUSAL_PAUSE_S = 2.0
+BUDGETS_KEPT_MIN = 1_000  # idle ones are dropped from here on
+
+# What things cost, in calls.
+CHANGE_COST = 50  # a change is planned and committed, and then hosts act on it
+IMAGE_COST = 10  # of a load or pull; a deploy makes one for each image, and mostly finds it present
+MESSAGE_COST = 0.1
+BYTES_PER_CALL = 10 << 10
+RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
+
+LIMITED = "rate limit"  # code of a refusal for too many streams
+_OF_IMAGES = ("LoadImage", "PullImage", "CheckImages")
+
+
+@dataclass
+class _Budget:
+    owner: str  # in words
+    calls_per_second: float = 0.0
+    streams_max: int = 0
+    streams: float = 0
+    users: int = 0
+    bucket: LeakyBucket = field(default_factory=lambda: LeakyBucket(BURST_S))
+    changing: trio.Lock = field(default_factory=trio.Lock)
+
+    def charge(self, cost: float) -> float:
+        """When it is paid for."""
+        return self.bucket.charge(cost / self.calls_per_second)
+
+    async def pay(self, cost: float) -> None:
+        if (until_s := self.charge(cost)) > trio.current_time():
+            await trio.sleep_until(until_s)
+
+    async def pay_for_change(self) -> None:
+        """One at a time, so that other calls wait behind one change at most. Raises Refused."""
+        with trio.move_on_after(WAIT_S_MAX) as waiting:
+            async with self.changing:
+                waiting.deadline = math.inf
+                await self.pay(CHANGE_COST)
+        if waiting.cancelled_caught:
+            raise self._too_fast()
+
+    def check(self, streams: float) -> None:
+        """Raises Refused."""
+        if streams and self.streams + streams > self.streams_max:
+            problem = f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
+            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
+        if self.bucket.paid_until_s > trio.current_time() + WAIT_S_MAX:
+            raise self._too_fast()
+
+    def _too_fast(self) -> Refused:
+        problem = f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
+        return Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, TOO_FAST)
+
+
+@dataclass(frozen=True)
+class Meter:
+    """Of one call. An admin's has no budgets, and never waits."""
+
+    budgets: Sequence[_Budget] = ()
+
+    @property
+    def share(self) -> str:
+        """The widest group that it counts for."""
+        return self.budgets[-1].owner if self.budgets else ""
+
+    @contextlib.contextmanager
+    def holding(self, streams: float) -> Iterator[None]:
+        """Raises Refused (EXHAUSTED) where a limit is reached."""
+        for budget in self.budgets:
+            budget.check(streams)
+        for budget in self.budgets:
+            budget.users, budget.streams = budget.users + 1, budget.streams + streams
+        try:
+            yield
+        finally:
+            for budget in self.budgets:
+                budget.users, budget.streams = budget.users - 1, budget.streams - streams
+
+    async def pay(self, cost: float = 1.0) -> None:
+        for budget in self.budgets:  # in turn: a caller that waits for itself does not hold up its tenant
+            await budget.pay(cost)
+
+    async def pay_for(self, message: Any) -> None:
+        if self.budgets:
+            await self.pay(_cost_of(message))
+
+    def charge_for(self, reply: Any) -> None:
+        """The work is done, so it is the caller's next call that waits."""
+        for budget in self.budgets:
+            budget.charge(_cost_of(reply))
+
+
+class Limits:
+    """Of one voter."""
+
+    def __init__(self) -> None:
+        self._budgets: dict[str, _Budget] = {}
+        self._sweep_at = BUDGETS_KEPT_MIN
+
+    @contextlib.asynccontextmanager
+    async def metered(self, store: Store, method: Method, caller: Caller) -> AsyncIterator[Meter]:
+        """Waits until a call may begin. Raises Refused (EXHAUSTED)."""
+        rights = _limited_rights(store, caller)
+        if rights is None:
+            yield Meter()
+            return
+        tenants = {grant.tenant for grant in rights.grants}
+        tenant = tenants.pop() if len(tenants) == 1 else ""
+        quota = quota_of(store, tenant or DEFAULT_TENANT)
+        rate = quota.calls_per_second or CALLS_PER_SECOND_DEFAULT
+        streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
+        self._sweep()
+        # A region can name any caller. Its own exchange has a budget apart from theirs.
+        owner = f"everybody from {rights.through}" if rights.through not in ("", rights.actor) else rights.actor
+        budgets = [self._budget(owner, rate, streams)]
+        if tenant and owner != rights.through:
+            budgets.append(self._budget(f"tenant {tenant}", rate * TENANT_FACTOR, streams * TENANT_FACTOR))
+        meter = Meter(budgets)
+        with contextlib.ExitStack() as stack:
+            try:
+                stack.enter_context(meter.holding(method.is_stream))
+            except Refused:
+                await trio.sleep(REFUSAL_PAUSE_S)
+                raise
+            if method.descriptor.name in _OF_IMAGES:
+                await meter.pay(IMAGE_COST)
+            elif method.rule.changes and method.rule.runs is Runs.LEADER:
+                for budget in budgets:
+                    await budget.pay_for_change()
+            else:
+                await meter.pay()
+            yield meter
+
+    def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:
+        budget = self._budgets.setdefault(owner, _Budget(owner))
+        budget.calls_per_second, budget.streams_max = calls_per_second, streams_max
+        return budget
+
+    def _sweep(self) -> None:
+        if len(self._budgets) >= self._sweep_at:
+            self._budgets = {key: each for key, each in self._budgets.items() if each.users or not each.bucket.is_idle}
+            self._sweep_at = max(2 * len(self._budgets), BUDGETS_KEPT_MIN)
+
+
+def _limited_rights(store: Store, caller: Caller) -> Rights | None:
+    """None for an admin."""
+    try:
+        rights = rights_of(store, caller.peer, clock.unix_ms())
+    except Refused:  # it is told so once it has had its turn
+        return Rights(caller.actor, ())
+    return None if rights.is_admin else rights
+
+
+def _cost_of(message: Any) -> float:
+    if message is None:
+        return 0.0
+    raw_bytes = sum(len(value) for _, value in message.ListFields() if isinstance(value, bytes))
+    return MESSAGE_COST + float(message.ByteSize() - raw_bytes) / BYTES_PER_CALL + raw_bytes / RAW_BYTES_PER_CALL

@@ -1,0 +1,114 @@
+"""The revocations that this host has heard of. They outlast leaving, joining and a restore, and go back to a leader
+that lacks them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+import grpc
+import trio
+from google.protobuf.message import DecodeError
+
+from daemon.access.revocations import RETURNED_AT_ONCE_MAX, REVOCATIONS_MAX, is_of_operator
+from daemon.access.rights import revocation_id, revoked
+from daemon.agent.session.connection import Leader
+from daemon.node.host.view import HostView
+from daemon.node.identity.certificates import PeerIdentity
+from daemon.node.rpc.peers import Peers
+from proto.accounts_api_pb2 import ReturnRevocationsRequest
+from proto.accounts_pb2 import Revocation
+from proto.process import clock, durable
+from proto.process.grpc_trio import call
+
+logger = logging.getLogger(__name__)
+
+RETRY_S = 2.0
+RETURN_S_MAX = 15.0
+_KIND = "revocation"  # of the items in a host's view
+
+
+class RevocationMemory:
+    def __init__(self, state_folder: Path, cluster_id: str, view: HostView) -> None:
+        self._path = state_folder / "revocations" / f"{cluster_id}.pb"
+        self._view = view
+        self._known = {each.meta.id: each for each in self._load()}
+        self._unsaved = False
+        self._seen = (-1, -1)
+        self._changed = trio.Event()
+
+    def check(self, peer: PeerIdentity) -> None:
+        """Raises Refused for a caller who was revoked."""
+        if revocation := self._known.get(revocation_id(peer)):
+            raise revoked(revocation.meta.name)
+
+    def view_changed(self) -> None:
+        # Every complete state counts as a change of the item "cluster", also where it has no revocations.
+        seen = self._view.version(_KIND), self._view.version("cluster")
+        if seen == self._seen:
+            return
+        self._seen = seen
+        for _, item in self._view.items_of(_KIND):
+            if item.revocation.meta.id not in self._known:
+                self._known[item.revocation.meta.id], self._unsaved = item.revocation, True
+        self._changed.set()
+
+    async def run(self, peers: Peers, leader: Callable[[], Leader | None]) -> None:
+        while True:
+            self._changed = changed = trio.Event()
+            saved, returned = await self._save(), await self._return_missing(peers, leader())
+            with trio.move_on_after(float("inf") if saved and returned else RETRY_S):
+                await changed.wait()
+
+    async def _save(self) -> bool:
+        if not self._unsaved:
+            return True
+        self._unsaved = False
+        kept = sorted(self._known.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
+        self._known = {each.meta.id: each for each in kept}
+        try:
+            await trio.to_thread.run_sync(self._write, ReturnRevocationsRequest(revocations=kept).SerializeToString())
+        except OSError as error:
+            logger.debug("cannot write %s: %s", self._path, error)
+            self._unsaved = True
+            return False
+        return True
+
+    @staticmethod
+    def _importance(revocation: Revocation) -> tuple[bool, bool, int]:
+        return is_of_operator(revocation), not _has_expired(revocation), revocation.meta.created_unix_ms
+
+    async def _return_missing(self, peers: Peers, leader: Leader | None) -> bool:
+        if not self._view.complete:
+            return True
+        told = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
+        missing = [each for each in self._known.values() if each.meta.id not in told and not _has_expired(each)]
+        for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):
+            if leader is None:
+                return False
+            stub = peers.host(leader.node_id, leader.address, leader.api_port)
+            request = ReturnRevocationsRequest(revocations=missing[start : start + RETURNED_AT_ONCE_MAX])
+            try:
+                await call(stub.ReturnRevocations(request, timeout=RETURN_S_MAX))  # type: ignore[arg-type]
+            except grpc.aio.AioRpcError as error:
+                logger.debug("cannot return revocations to the leader: %s", error.details())
+                return False
+        return True
+
+    def _write(self, data: bytes) -> None:
+        durable.make_folder(self._path.parent, 0o700)
+        durable.write(self._path, data)
+
+    def _load(self) -> list[Revocation]:
+        try:
+            return list(ReturnRevocationsRequest.FromString(self._path.read_bytes()).revocations)
+        except FileNotFoundError:
+            return []
+        except (OSError, DecodeError) as error:
+            logger.error("cannot read %s; the leader's revocations replace it: %s", self._path, error)
+            return []
+
+
+def _has_expired(revocation: Revocation) -> bool:
+    return 0 < revocation.expires_unix_ms < clock.unix_ms()

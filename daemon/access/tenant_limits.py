@@ -1,0 +1,126 @@
+"""Refuses a change that goes beyond what its tenant or its app is granted. Pure; raises Refused.
+
+What a service or a volume has already may stay, so that withdrawing a grant blocks no unrelated deploy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from daemon.access.admission import Access
+from daemon.access.privileged_services import check_host_powers
+from daemon.access.views import may_use, use_name
+from daemon.node.errors import Kind, Refused
+from daemon.state.tenants import grant_hint, tenant_of
+from daemon.state.usage import check_quota
+from proto import objects_pb2 as objects
+from proto.rules.roles import least_role
+from proto.storage_pb2 import Storage
+from raft.schema import Owner, owner_of
+from raft.store import Change, Store
+from spec.http.files import all_files
+from spec.tenants import drain_wait_ms
+from spec.volumes.storage import BLOCK, DEFAULT_POOL, full_name
+from spec.words import duration_text
+
+
+def check_walls(store: Store, access: Access, changes: Sequence[Change]) -> None:
+    """`store`: the whole one. Grants bind an isolated tenant whoever calls, and other tenants' limited callers."""
+    by_tenant: dict[str, list[Change]] = {}
+    for change in changes:
+        stored = change.after or change.before
+        if stored is not None and owner_of(stored) is Owner.TENANT:
+            by_tenant.setdefault(tenant_of(stored), []).append(change)
+    limited = not access.rights.is_admin
+    for name, its in by_tenant.items():
+        tenant = store.table(objects.Tenant).unique("name", name)
+        if tenant is None or any(isinstance(each.after or each.before, objects.Tenant) for each in its):
+            continue
+        if limited:
+            _check_references(store, access, its)
+            check_host_powers(store, access.rights, its)
+        for change in its if limited or tenant.isolated else ():
+            for problem in _beyond_grants(tenant, change.before, change.after):
+                raise Refused(problem, Kind.DENIED)
+        check_quota(store, tenant, its)
+
+
+def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
+    if isinstance(after, objects.Service):
+        name, problems = f"service {after.app}/{after.meta.name}", _of_service
+    elif isinstance(after, objects.Volume):
+        name, problems = f"volume {full_name(after)}", _of_volume
+    else:
+        return
+    known = set(problems(tenant, before)) if before is not None else ()
+    yield from (f"{name} {each}" for each in problems(tenant, after) if each not in known)
+
+
+def _of_service(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
+    name, spec = tenant.meta.name, service.spec
+    if (priority := spec.precedence.priority) > max(tenant.priority_max, 0):
+        hint = grant_hint(name, "max-priority", priority)
+        yield f"has priority {priority}, and tenant {name} may have {tenant.priority_max} at most; {hint}"
+    if tenant.isolated and spec.container.stop_grace_ms > drain_wait_ms(tenant):
+        grace = duration_text(spec.container.stop_grace_ms)
+        hint = grant_hint(name, "max-drain-wait", f"{-(-spec.container.stop_grace_ms // 1000)}s")
+        yield f"has a stop_grace_period of {grace}, which would hold up a drain; {hint}"
+
+
+def _of_volume(tenant: objects.Tenant, volume: Any, /) -> Iterator[str]:
+    for storage in (volume.storage, volume.conversion.storage):
+        for what, option, value in _needed_grants(tenant, storage):
+            hint = grant_hint(tenant.meta.name, option, value)
+            yield f"needs {what}, which tenant {tenant.meta.name} may not use; {hint}"
+        if not tenant.isolated and not storage.pool and (storage.classes or storage.driver == BLOCK):
+            yield "must name its pool, since you are not an admin of the cluster"
+
+
+def _needed_grants(tenant: objects.Tenant, storage: Storage) -> Iterator[tuple[str, str, str]]:
+    """What the tenant lacks for such a volume: in words, as an option of `fairway tenant update`, and its value."""
+    if storage.pool not in ("", DEFAULT_POOL, *tenant.pools):
+        yield f"the pool {storage.pool}", "pool", storage.pool
+    if storage.plugin not in ("", *tenant.csi_plugins):
+        yield f"the CSI driver {storage.plugin}", "csi-plugin", storage.plugin
+    for key, value in sorted(storage.parameters.items()):
+        if {key, f"{key}={value}"}.isdisjoint(tenant.csi_parameters):
+            yield f"that value of the CSI parameter {key}", "csi-parameter", key
+
+
+def _check_references(store: Store, access: Access, changes: Sequence[Change]) -> None:
+    """A caller with a grant for one app may use that app's secrets, configs, volumes and networks, and those that the
+    grant names."""
+    written = {change.id: change.after for change in changes if change.after is not None}
+    known: dict[str, set[str]] = {}  # by app
+
+    def used_by(service: objects.Service) -> list[Any]:
+        found = (written.get(each) or store.get(kind, each) for kind, each in _references(service.spec))
+        return [each for each in found if each is not None]
+
+    for service in (each for each in written.values() if isinstance(each, objects.Service)):
+        tenant = service.meta.tenant
+        for stored in used_by(service):
+            if tenant_of(stored) == tenant and may_use(access, stored):
+                continue
+            if service.app not in known:
+                deployed = store.table(objects.Service).by("app", (tenant, service.app))
+                known[service.app] = {use_name(used) for each in deployed for used in used_by(each)}
+            if use_name(stored) not in known[service.app]:
+                raise _not_granted(access, service, use_name(stored))
+
+
+def _references(spec: objects.ServiceSpec) -> Iterator[tuple[Any, str]]:
+    yield from ((objects.TaskFile, mount.file_id) for mount in all_files(spec))
+    yield from ((objects.Volume, each) for each in spec.external_volumes.values())
+    yield from ((objects.Network, each) for each in spec.external_networks.values())
+
+
+def _not_granted(access: Access, service: objects.Service, used: str) -> Refused:
+    actor = access.rights.actor
+    options = f"--role {least_role(access.verb)} --tenant {service.meta.tenant} --app {service.app} --use {used}"
+    return Refused(
+        f"service {service.meta.name} uses {used.replace('/', ' ', 1)}, which is not of app {service.app} and not "
+        f"granted to {actor}; an admin grants it with `fairway auth grant {actor.partition('/')[2]} {options}`",
+        Kind.DENIED,
+    )

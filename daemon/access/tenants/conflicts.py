@@ -1,0 +1,115 @@
+"""What a tenant cannot be granted because another has it, and what else an admin should know of a grant. Pure.
+
+Only admins of the cluster read these messages, so they name the other tenant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from ipaddress import ip_network
+
+from daemon.node.errors import Kind, Refused
+from daemon.state import constraints
+from daemon.state.disk_use import written_bytes_max
+from daemon.state.tasks import alive
+from daemon.state.tenants import name_in_cluster, other_isolated_tenants, tenant_of
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Issuer
+from raft.store import Store
+from spec.http.matching import is_within
+from spec.http.routes import CLUSTER_ISSUER
+from spec.http.service import hosts_of
+from spec.tenants import port_range
+from spec.words import names_text, plural
+
+Overlap = Callable[[str, str], bool]
+
+
+def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant) -> None:
+    """Of what is new in `after`. Raises Refused (CONFLICT)."""
+    name = after.meta.name
+    services = [each for each in store.table(objects.Service) if each.meta.tenant != name]
+    for word, field, overlap, in_use in _EXCLUSIVE:
+        for granted in (each for each in getattr(after, field) if each not in getattr(before, field)):
+            for other in other_isolated_tenants(store, name):
+                for theirs in getattr(other, field):
+                    if overlap(theirs, granted) or overlap(granted, theirs):
+                        raise Refused(
+                            f"the {word} {granted} overlaps {theirs} of tenant {other.meta.name}", Kind.CONFLICT
+                        )
+            for service in services:
+                for used in (each for each in in_use(service.spec) if overlap(each, granted)):
+                    raise Refused(
+                        f"the {word} {granted} cannot be granted: service {name_in_cluster(service)} uses {used}",
+                        Kind.CONFLICT,
+                    )
+    if after.exclusive_hosts and not after.host_constraints:
+        raise Refused("--exclusive-hosts needs --hosts, or the tenant would have all hosts to itself")
+
+
+def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
+    name, quota = tenant.meta.name, tenant.quota
+    for issuer in tenant.issuers:
+        if issuer != CLUSTER_ISSUER and store.table(Issuer).unique("name", issuer) is None:
+            yield f"there is no issuer {issuer} yet; `fairway issuer ls` lists them"
+    for what, limited, default in (
+        ("cpu", quota.HasField("cpu_limit_millis"), tenant.cpu_limit_default_millis),
+        ("memory", quota.HasField("memory_limit_bytes"), tenant.memory_limit_default_bytes),
+    ):
+        if limited and not default:
+            yield f"with --{what}-limit and without --default-{what}, every service must set a limit of its own"
+    if tenant.isolated and written_bytes_max(tenant) is None:
+        yield f"nothing limits what its tasks write outside sized volumes: `fairway quota set {name} --written SIZE`"
+    if not tenant.host_constraints:
+        return
+    pool = {node.meta.id for node in hosts_for(store, tenant)}
+    if not pool:
+        yield f"no host is free and matches {' and '.join(tenant.host_constraints)}: tasks of {name} stay pending"
+
+    def misplaced(stored: objects.Task | objects.Volume) -> bool:
+        if tenant_of(stored) == name:
+            return bool(stored.node_id) and stored.node_id not in pool
+        return tenant.exclusive_hosts and stored.node_id in pool
+
+    if moving := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
+        yield f"{plural(moving, 'task')} will move because of the pool, if another host fits"
+    if stranded := sorted(name_in_cluster(each) for each in store.table(objects.Volume) if misplaced(each)):
+        yield (
+            f"tasks cannot start again where {names_text(stranded, 'volumes', 10)} are; "
+            "move them with `fairway volume move`"
+        )
+
+
+def hosts_for(store: Store, tenant: objects.Tenant) -> list[objects.Node]:
+    """Those that take its tasks, also before the leader has noted the pools in the nodes."""
+    own = constraints.parse_all(tenant.host_constraints)
+    others = [each for each in other_isolated_tenants(store, tenant.meta.name) if each.exclusive_hosts]
+    reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(each.host_constraints) for each in others]
+    return [
+        node
+        for node in store.table(objects.Node)
+        if constraints.first_refusal(own, node) is None
+        and all(constraints.first_refusal(each, node) for each in reserved)
+    ]
+
+
+def _ports_overlap(one: str, other: str) -> bool:
+    return port_range(one)[0] in port_range(other)
+
+
+# In words, as a field of Tenant, whether the first begins within the second, and what a service uses of it.
+_EXCLUSIVE: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Iterable[str]]], ...] = (
+    ("domain", "domains", is_within, lambda spec: (host for route in spec.http.routes for host in hosts_of(route))),
+    (
+        "port range",
+        "port_ranges",
+        _ports_overlap,
+        lambda spec: (str(each.published) for each in spec.ports if each.published),
+    ),
+    (
+        "address range",
+        "addresses",
+        lambda one, other: ip_network(one)[0] in ip_network(other),
+        lambda spec: spec.floating_addresses,
+    ),
+)

@@ -1,0 +1,283 @@
+"""`fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from typing import Any
+
+from daemon.access.tenants.adoption import grant_what_is_used, permissions_to_keep
+from daemon.access.tenants.conflicts import check_conflicts, hosts_for, warnings_of
+from daemon.access.tenants.memory_limit import limit_memory
+from daemon.access.tenants.target_grants import (
+    named_targets,
+    plan_grants,
+    sharing_warnings,
+    stopped_backups,
+    usable_targets,
+)
+from daemon.node.errors import Kind, Refused
+from daemon.state.backups import find_target
+from daemon.state.disk_use import check_written_quota
+from daemon.state.domains import check_app_domains
+from daemon.state.leases import leases_held_by
+from daemon.state.lookup import find_tenant
+from daemon.state.permissions import permissions_of
+from daemon.state.tenants import Strictness, tenant_of
+from daemon.state.usage import Holdings, usage_of
+from daemon.workloads.commands.permissions import with_permissions
+from daemon.workloads.images.adoption import adopt_images
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from proto.http_pb2 import Certificate
+from proto.oidc_pb2 import OidcRule
+from proto.tenants_api_pb2 import RemoveTenantReply, SetTenantReply, SetTenantRequest, TenantView
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL
+from raft.schema import KINDS, Owner
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT, app_name_problem
+from spec.kinds import Texts
+from spec.problems import At, Findings
+from spec.table import Field
+from spec.tenants import (
+    FIRST_QUOTA,
+    FIRST_STORE_BYTES,
+    FIRST_WRITTEN_BYTES,
+    OF_ISOLATED,
+    SETTINGS,
+    holder_of,
+    needs_isolation_level,
+)
+from spec.volumes.storage import full_name
+from spec.words import names_text, plural
+
+TENANTS_MAX = 1_000
+NAMES_SHOWN_MAX = 10
+
+
+def plan_create_tenant(
+    store: Store, request: SetTenantRequest, actor: str, now_unix_ms: int, new_id: Callable[[], str]
+) -> tuple[TransactionBuilder, SetTenantReply]:
+    """A tenant that exists and is not isolated is adopted."""
+    name, table = request.name, store.table(objects.Tenant)
+    if problem := app_name_problem(name):
+        raise Refused(f"{name[:64]!r} cannot be the name of a tenant: {problem}")
+    if name == DEFAULT_TENANT:
+        raise Refused(f"tenant {name} always exists and cannot be isolated; choose another name", Kind.CONFLICT)
+    before = table.unique("name", name)
+    if before is not None and before.isolated:
+        raise Refused(f"there is a tenant {name} already; `fairway tenant update {name}` changes it", Kind.CONFLICT)
+    if before is None and len(table) >= TENANTS_MAX:
+        raise Refused(f"the cluster has {TENANTS_MAX} tenants, the maximum", Kind.EXHAUSTED)
+    after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=new_id(), name=name, tenant=name, format=1)))
+    after.isolated = True
+    after.backup_targets[:] = named_targets(store, name) if before is not None else ()
+    used: Any = usage_of(Holdings(store, name))
+    for field, amount in FIRST_QUOTA.items():
+        if not after.quota.HasField(field):  # type: ignore[arg-type]
+            setattr(after.quota, field, max(amount, getattr(used, field)))
+    if level_of(store) >= ISOLATION_LEVEL and not after.quota.HasField("store_bytes"):
+        after.quota.store_bytes = max(FIRST_STORE_BYTES, 2 * used.store_bytes)
+    is_new = not any(Holdings(store, name).all(kind) for kind in (objects.Service, objects.Volume))
+    if level_of(store) >= ISOLATION_LEVEL and is_new and not after.quota.HasField("written_bytes"):
+        after.quota.written_bytes = FIRST_WRITTEN_BYTES  # nobody has measured what an adopted tenant needs
+    _apply(request, after)
+    memory_warnings = limit_memory(store, after, request.clear, has_services=used.services > 0)
+    builder, adoption = _builder_for(request), []
+    if before is not None or Holdings(store, name).all(objects.Volume):
+        adoption = list(grant_what_is_used(store, after))
+        adopt_images(store, name, builder, new_id)
+        if kept := permissions_to_keep(store, after):
+            for each in kept:
+                each.actor, each.since_unix_ms = actor, now_unix_ms
+            builder.extend(with_permissions(store, [*permissions_of(store), *kept]))
+            adoption.append(
+                f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
+                "`fairway allow ls` lists them"
+            )
+    reply = _reply(store, before or objects.Tenant(), after, adoption)
+    _move_grants(store, after, builder)
+    (builder.create if before is None else builder.update)(after)
+    reply.warnings.extend(memory_warnings)
+    return builder, reply
+
+
+def plan_update_tenant(store: Store, request: SetTenantRequest) -> tuple[TransactionBuilder, SetTenantReply]:
+    before = find_tenant(store, request.name)
+    after = _with_targets(store, before)
+    _apply(request, after)
+    if not after.isolated and (keys := [f"--{each.key}" for each in OF_ISOLATED if getattr(after, each.target)]):
+        hint = "" if request.name == DEFAULT_TENANT else f"; `fairway tenant create {request.name}` isolates it"
+        raise Refused(f"only an isolated tenant takes {', '.join(keys)}, and {request.name} is not isolated{hint}")
+    builder, reply = _builder_for(request), _reply(store, before, after, [])
+    _move_grants(store, after, builder)
+    return builder.update(after) if after != before else builder, reply
+
+
+def _with_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
+    tenant = deepcopy(stored)
+    tenant.backup_targets[:] = usable_targets(store, stored.meta.name)
+    return tenant
+
+
+def _move_grants(store: Store, tenant: objects.Tenant, builder: TransactionBuilder) -> None:
+    """From `backup_targets` to the targets, which store them. Changes the tenant in place."""
+    builder.extend(plan_grants(store, tenant, tenant.backup_targets))
+    del tenant.backup_targets[:]
+
+
+def _builder_for(request: SetTenantRequest) -> TransactionBuilder:
+    return TransactionBuilder().needs(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
+
+
+def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
+    """Only the fields of the table: a request cannot name the others."""
+    if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
+        raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
+    for field in SETTINGS.fields:
+        (holder, name), (given, _) = holder_of(tenant, field), holder_of(request.set, field)
+        if field.target in request.clear and (holder is tenant or tenant.HasField("quota")):
+            holder.ClearField(name)
+        if isinstance(field.kind, Texts):
+            entries = getattr(holder, name)
+            for each in _entries(field, request.remove):
+                if each not in entries:
+                    raise Refused(f"tenant {tenant.meta.name} has no {field.key} {each}", Kind.NOT_FOUND)
+                entries.remove(each)
+            entries.extend(each for each in _entries(field, request.set) if each not in entries)
+        elif any(each.name == name for each, _ in given.ListFields()):
+            setattr(holder, name, getattr(given, name))
+    findings = Findings()
+    check_written_quota(tenant)
+    SETTINGS.check(tenant, At(findings))
+    if findings.problems:
+        raise Refused("; ".join(map(str, findings.problems)))
+
+
+def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
+    """In their stored spelling, whichever client sent them."""
+    read, findings = objects.Tenant(), Findings()
+    field.kind.fill(list(getattr(tenant, field.target)), read, field.target, At(findings)[field.key])
+    if findings.problems:
+        raise Refused("; ".join(map(str, findings.problems)))
+    return list(getattr(read, field.target))
+
+
+def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption: list[str]) -> SetTenantReply:
+    check_conflicts(store, before, after)
+    check_app_domains(store, after)
+    warnings = list(warnings_of(store, after))
+    for target in usable_targets(store, after.meta.name):
+        if target not in after.backup_targets:
+            warnings.extend(stopped_backups(store, after.meta.name, target))
+    for target in sorted({*after.backup_targets} - {*named_targets(store, after.meta.name)}):
+        warnings.extend(sharing_warnings(find_target(store, target), [after]))
+    fields = (each for each in SETTINGS.fields if isinstance(each.kind, Texts) and each.target != "host_constraints")
+    if any(set(getattr(before, each.target)) - set(getattr(after, each.target)) for each in fields):
+        warnings.append("what is deployed keeps running with what it was granted before")
+    defaults = {(each.cpu_limit_default_millis, each.memory_limit_default_bytes) for each in (before, after)}
+    if len(defaults) > 1 and Holdings(store, after.meta.name).all(objects.Service):
+        warnings.append("services get the default limits at their next deploy")
+    return SetTenantReply(
+        tenant=_view(Holdings(store, after.meta.name), after, Strictness(store)), adoption=adoption, warnings=warnings
+    )
+
+
+def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[TenantView]:
+    """Of one tenant, or of all that `store` shows."""
+    tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
+    if without_usage:
+        return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
+    held = Holdings(store, name)
+    ordered = (_with_targets(store, each) for each in sorted(tenants, key=tenant_of))
+    return [_view(held.of(each.meta.name), each, strictness) for each in ordered]
+
+
+def _view(held: Holdings, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
+    return TenantView(
+        tenant=tenant,
+        used=usage_of(held),
+        app_count=len(held.all(objects.App)),
+        hosts=sorted(node.meta.name for node in hosts_for(held.store, tenant)),
+        strict=tenant.isolated or held.tenant in strictness,
+    )
+
+
+def plan_remove_tenant(store: Store, name: str) -> tuple[TransactionBuilder, RemoveTenantReply]:
+    """With all that names it, so that a later tenant of the same name inherits nothing."""
+    if find_tenant(store, name).meta.name == DEFAULT_TENANT:
+        raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
+    held = Holdings(store, name)
+    for problem in _still_there(held, name):
+        raise Refused(problem, Kind.NOT_POSSIBLE)
+    builder, reply = TransactionBuilder().needs(ACCESS_LEVEL), RemoveTenantReply()
+
+    def note(what: str, count: int) -> None:
+        reply.removed.extend([f"{what}: {count}"] if count else [])
+
+    for kind in (each for each in KINDS if each.owner is Owner.TENANT):
+        found: list[Any] = held.all(kind.message)
+        for stored in found:
+            for each in (stored, *leases_held_by(store, stored.meta.id)):
+                builder.delete(each)
+        if kind.message is not objects.Tenant:
+            note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
+    for certificate in held.all(Certificate):
+        builder.delete(certificate)
+    kept = [each for each in permissions_of(store) if each.tenant != name]
+    if count := len(permissions_of(store)) - len(kept):
+        builder.extend(with_permissions(store, kept))
+        note("permissions", count)
+    accounts = [deepcopy(each) for each in store.table(Account) if any(grant.tenant == name for grant in each.grants)]
+    for account in accounts:
+        grants = [grant for grant in account.grants if grant.tenant != name]
+        del account.grants[:]
+        account.grants.extend(grants)
+        builder.update(account)
+    note("grants of accounts", len(accounts))
+    rules = [rule for rule in store.table(OidcRule) if rule.grant.tenant == name]
+    for rule in rules:
+        builder.delete(rule)
+    note("OIDC rules", len(rules))
+    builder.extend(plan_grants(store, objects.Tenant(meta=objects.Meta(name=name), isolated=True), ()))
+    note("grants of backup targets", len(named_targets(store, name)))
+    for problem in _policies_of_others(store, name):
+        raise Refused(problem, Kind.NOT_POSSIBLE)
+    return builder, reply
+
+
+def _still_there(held: Holdings, name: str) -> Iterator[str]:
+    if apps := sorted(app.meta.name for app in held.all(objects.App)):
+        listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
+        yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
+    if volumes := sorted(full_name(each) for each in held.all(objects.Volume)):
+        listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
+        yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
+    if len(held.all(objects.Service)) + len(held.all(objects.Task)):
+        yield f"tasks of tenant {name} are still stopping; try again"
+
+
+def _policies_of_others(store: Store, name: str) -> Iterator[str]:
+    """They would let a later tenant of this name in, and taking a peer out of a rule can widen it."""
+    owners: list[tuple[str, Any, Any]] = [("policy", each, each) for each in store.table(objects.Policy)]
+    owners += [("the policy of service", each, each.spec.policy) for each in store.table(objects.Service)]
+    for word, owner, policy in owners:
+        if tenant_of(owner) != name and _selects(policy, name):
+            yield (
+                f"{word} {owner.meta.name} of tenant {tenant_of(owner)} names tenant {name}, and would apply to a "
+                "later tenant of this name; change or remove it first"
+            )
+
+
+def _selects(message: Any, tenant: str) -> bool:
+    if isinstance(message, objects.PolicySelector):
+        return message.tenant == tenant
+    parts = (
+        each
+        for field, value in message.ListFields()
+        if field.message_type is not None and field.name != "meta"
+        for each in (value if field.is_repeated else [value])
+    )
+    return any(_selects(each, tenant) for each in parts)

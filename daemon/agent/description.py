@@ -1,0 +1,80 @@
+"""Tells the cluster what this host is and has, at once where containerd ends, hangs or answers again, and soon where a
+program of the host begins to listen on a port or the host gets another address."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.node.host.system import System
+from net.network import Network
+from net.tasks.listeners import Listener
+from proto import objects_pb2 as objects
+from proto.process import beat
+from runtime.runtime import Runtime
+
+INTERVAL_S = 30.0
+LACKING_INTERVAL_S = 1.0
+LISTENERS_REST_S = 3.0  # between two looks because of them: some programs open a port every moment
+FIRST_ANSWER_S_MAX = 3.0  # for containerd, before the host is described without it
+
+
+class DescriptionAgent:
+    def __init__(self, system: System, runtime: Runtime, network: Network, reports: Reports) -> None:
+        self._system = system
+        self._runtime = runtime
+        self._network = network
+        self._listeners = system.listeners()
+        self._reports = reports
+        self._told: frozenset[Listener] = frozenset()
+        self._addresses: list[str] = []
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        with trio.move_on_after(FIRST_ANSWER_S_MAX):
+            await self._runtime.wait_healthy()
+        while True:
+            missing = await self._look()
+            with trio.move_on_at(beat.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
+                await self._wait_changed()
+
+    async def _wait_changed(self) -> None:
+        async with trio.open_nursery() as nursery:
+
+            async def listeners() -> None:
+                await trio.sleep(LISTENERS_REST_S)
+                await self._network.wait_listeners(self._told)
+                nursery.cancel_scope.cancel()
+
+            async def addresses() -> None:
+                """Other hosts keep their tasks away from our ports only at the addresses that they know."""
+                await self._system.wait_addresses_changed(self._addresses)
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(listeners)
+            nursery.start_soon(addresses)
+            await self._runtime.wait_changed()
+            nursery.cancel_scope.cancel()
+
+    async def _look(self) -> list[str]:
+        """What the host lacks to run tasks; it gets no new ones, those that run go on."""
+        runtime, error = self._runtime, self._runtime.error
+        missing = await self._system.missing_features(runtime.version)
+        if error:
+            missing.append(f"a containerd that answers ({error})")
+        description = await trio.to_thread.run_sync(self._describe, missing)
+        self._addresses = list(description.addresses)
+        self._reports.description(description)
+        return missing
+
+    def _describe(self, missing: list[str]) -> objects.NodeDescription:
+        lacks = self._system.containers_lack()
+        desired, self._told = self._network.desired, self._network.listeners
+        seen = self._told or self._listeners.look()  # a script may deploy before the network's first look
+        listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
+        description = self._system.describe()
+        description.containerd_version = self._runtime.version
+        description.missing_features.extend(missing)
+        description.lacks.extend(lacks)
+        description.listeners.extend(listeners)
+        return description

@@ -1,0 +1,48 @@
+"""Whether a leader hears this host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from daemon.node.host.view import HostView
+from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
+
+
+class Contact:
+    """`majority_silent_s`: see RaftStatus."""
+
+    def __init__(self, view: HostView, heartbeat_ms: int, majority_silent_s: Callable[[], float]) -> None:
+        self._view = view
+        self._heartbeat_ms = heartbeat_ms
+        self._majority_silent_s = majority_silent_s
+        self._heard_s = trio.current_time()  # a daemon that starts has the whole limit to find its leader
+        self._waiting = trio.lowlevel.ParkingLot()
+
+    def acknowledged(self, sent_s: float) -> None:
+        """The leader heard the report that was sent at that time (trio's clock)."""
+        # A leader that is cut off itself still acknowledges its own reports.
+        self._heard_s = max(self._heard_s, min(sent_s, trio.current_time() - self._majority_silent_s()))
+        self._waiting.unpark_all()
+
+    @property
+    def heartbeat_s(self) -> float:
+        return max(self._heartbeat_ms, lengthened_heartbeat_ms(self._view.count("node"))) / 1000
+
+    @property
+    def left_s(self) -> float:
+        """Until the host is `alone`, if it hears nothing: a heartbeat after its session has ended."""
+        return self._heard_s + (SILENCE_HEARTBEATS_MAX + 1) * self.heartbeat_s - trio.current_time()
+
+    @property
+    def alone(self) -> bool:
+        return self.left_s <= 0
+
+    async def leader_answers(self) -> bool:
+        """Whether a leader hears a report that is sent from now on."""
+        asked_s = trio.current_time()
+        while self._heard_s < asked_s and not self.alone:
+            with trio.move_on_after(self.left_s):
+                await self._waiting.park()
+        return self._heard_s >= asked_s

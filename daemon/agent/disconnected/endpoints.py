@@ -1,0 +1,151 @@
+"""Keeps load balancing and names true while no leader says which endpoints are ready.
+
+The host asks the kernels of the hosts that have endpoints whether they answer, and the daemons of its own zone which of
+their tasks are ready. That can only take endpoints away, or bring back those that were ready or are kept.
+
+The hosts of a site return one by one, and the leader counts the kept tasks of the later ones as away. For these
+endpoints the asking goes on for a while.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections import Counter
+from collections.abc import Callable, Collection
+
+import grpc
+import trio
+
+from daemon.agent.disconnected.contact import Contact
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.view import HostView
+from daemon.node.rpc.caller import Caller, require_node
+from daemon.node.rpc.peers import Peers
+from daemon.state.pending_reasons import ZONE_LABEL
+from proto.objects_pb2 import Endpoint, Node
+from proto.process import beat
+from proto.process.grpc_trio import call
+from proto.process.sockets import Sockets
+from proto.zones_pb2 import ListReadyTasksReply, ListReadyTasksRequest
+
+logger = logging.getLogger(__name__)
+
+HOSTS_A_ROUND_MAX = 64
+ANSWER_S_MAX = 1.0
+MISSES_MAX = 2  # in a row
+RETURN_S_MAX = 60.0
+
+ReadyHere = Callable[[], Collection[str] | None]  # ids of tasks; None: not known yet
+
+
+class Neighbours:
+    """`changed` is called when the view's endpoints have."""
+
+    def __init__(
+        self,
+        view: HostView,
+        node_id: str,
+        contact: Contact,
+        peers: Peers,
+        sockets: Sockets,
+        ready_here: ReadyHere,
+        changed: Callable[[], None],
+    ) -> None:
+        self._view, self._node_id, self._contact = view, node_id, contact
+        self._peers, self._sockets = peers, sockets
+        self._ready_here, self._changed = ready_here, changed
+        self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; of other hosts the leader's word holds
+        self._misses: Counter[str] = Counter()
+        self._asked_s: dict[str, float] = {}
+        self._alone_s = -math.inf  # when it last was
+
+    async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
+        require_node(caller)
+        if (ready := self._ready_here()) is None:
+            raise Refused("this host has not looked at its containers yet", Kind.UNAVAILABLE)
+        return ListReadyTasksReply(task_ids=sorted(ready))
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            heartbeat_s = self._contact.heartbeat_s
+            await beat.sleep(2 * heartbeat_s if self._contact.left_s > 2 * heartbeat_s else heartbeat_s)
+            if not self._contact.alone or not self._has_sites():
+                continue
+            logger.warning("no leader answers: this host asks its neighbours which tasks are ready")
+            try:
+                await self._stand_in()
+            finally:
+                for known in (self._ready, self._misses, self._asked_s):
+                    known.clear()
+                if self._view.correct_endpoints(None):
+                    self._changed()
+
+    def _has_sites(self) -> bool:
+        zones = {node.meta.labels.get(ZONE_LABEL) for node in self._view.nodes}
+        return len(zones) > 1 or any(item.endpoint.kept for _, item in self._view.items_of("endpoint"))
+
+    async def _stand_in(self) -> None:
+        while True:
+            began_s, alone = trio.current_time(), self._contact.alone
+            endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
+            node_ids = {each.node_id for each in endpoints if alone or each.away}
+            if alone:
+                self._alone_s = began_s
+            elif not node_ids or began_s > self._alone_s + RETURN_S_MAX:
+                return
+            self._correct()
+            nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
+            nodes.sort(key=lambda node: (self._asked_s.get(node.meta.id, -math.inf), not self._is_near(node)))
+            async with trio.open_nursery() as nursery:
+                for node in nodes[:HOSTS_A_ROUND_MAX]:
+                    self._asked_s[node.meta.id] = began_s
+                    nursery.start_soon(self._ask, node, len(nodes) > HOSTS_A_ROUND_MAX)
+            self._correct()
+            await trio.sleep_until(began_s + self._contact.heartbeat_s)
+
+    def own_task_changed(self) -> None:
+        if self._view.corrects_endpoints:
+            self._correct()
+
+    def _correct(self) -> None:
+        if (own := self._ready_here()) is not None:
+            self._ready[self._node_id] = frozenset(own)
+        if self._view.correct_endpoints(self._is_ready):
+            self._changed()
+
+    def _is_ready(self, endpoint: Endpoint) -> bool:
+        ready = self._ready.get(endpoint.node_id)
+        if ready is None or not (endpoint.away or self._contact.alone):
+            return endpoint.ready
+        return (endpoint.ready or endpoint.kept) and endpoint.task_id in ready
+
+    def _is_near(self, node: Node) -> bool:
+        own = self._view.node(self._node_id) or Node()
+        return node.meta.labels.get(ZONE_LABEL) == own.meta.labels.get(ZONE_LABEL)
+
+    async def _ask(self, node: Node, briefly: bool) -> None:
+        """Where only the daemon is away, its containers run on: what was known of them holds."""
+        node_id = node.meta.id
+        if not await self._sockets.answers(self._peers.address_of(node_id, node.address), node.api_port, ANSWER_S_MAX):
+            self._misses[node_id] += 1
+            if self._misses[node_id] >= MISSES_MAX:
+                self._ready[node_id] = frozenset()
+            return
+        del self._misses[node_id]
+        if not self._is_near(node):
+            self._ready.pop(node_id, None)
+            return
+        place = node_id, node.address, node.api_port
+        channel = self._peers.briefly(*place) if briefly else contextlib.nullcontext(self._peers.host(*place))
+        try:
+            async with channel as stub:
+                reply: ListReadyTasksReply = await call(
+                    stub.ListReadyTasks(ListReadyTasksRequest(), timeout=ANSWER_S_MAX)  # type: ignore[arg-type]
+                )
+            self._ready[node_id] = frozenset(reply.task_ids)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older build
+                self._ready.pop(node_id, None)

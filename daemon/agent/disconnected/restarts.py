@@ -1,0 +1,65 @@
+"""When a host starts a kept task again by itself, and in which order after a reboot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from copy import deepcopy
+
+import trio
+
+from daemon.agent.disconnected.contact import Contact
+from daemon.node.host.view import HostView
+from daemon.state.services import is_ordered
+from daemon.state.tasks import Restart, after_end, alive
+from proto import objects_pb2 as objects
+from spec.zones import is_kept
+
+TURN_WAIT_S_MAX = 120.0  # with a leader, a task that restarts waits for no dependency at all
+LOOK_S = 0.25
+
+
+def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
+    """Which other kept task of its host is to start before it; empty: none. Pure."""
+    conditions = {each.service: each.condition for each in task.spec.depends_on}
+    in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
+    for other in here:
+        if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not (alive(other) and is_kept(other.spec)):
+            continue
+        if other.service_id == task.service_id:
+            behind = in_order and other.slot < task.slot and not other.status.ready
+        elif conditions.get(other.service) == objects.Dependency.CONDITION_STARTED:
+            behind = not other.status.pid
+        elif conditions.get(other.service) == objects.Dependency.CONDITION_HEALTHY:
+            behind = not other.status.ready
+        else:
+            behind = other.service in conditions  # until it has completed
+        if behind:
+            return other.meta.name
+    return ""
+
+
+class Restarts:
+    """What the runners of kept tasks ask."""
+
+    def __init__(self, view: HostView, contact: Contact, now_unix_ms: Callable[[], int]) -> None:
+        self._view = view
+        self._contact = contact
+        self._now_unix_ms = now_unix_ms
+
+    async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
+        """None: the task has ended, because a leader is there to replace it, or by its restart policy."""
+        if await self._contact.leader_answers():
+            return None
+        over = deepcopy(task)
+        over.status.CopyFrom(end)
+        over.attempt, over.status.finished_unix_ms = attempt, self._now_unix_ms()
+        return after_end(over, self._now_unix_ms())
+
+    async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
+        told = ""
+        with trio.move_on_after(TURN_WAIT_S_MAX):
+            while other := waits_for(task, self._view.tasks):
+                if other != told:
+                    progress(f"its host restarts it after {other}")
+                told = other
+                await trio.sleep(LOOK_S)

@@ -1,0 +1,237 @@
+"""The host's loop that watches its file systems, reports what tenants keep there, and stops tasks that take too much.
+
+It sleeps until the tasks change or a file system has moved by a step. Folders are measured only then.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from daemon.agent.disk_guard import pressure, quota
+from daemon.agent.disk_guard.file_system import FileSystem
+from daemon.agent.disk_guard.meter import DiskMeter
+from daemon.agent.disk_guard.model import Amount, Level, Owned, Place, Snapshot, Verdict
+from daemon.agent.disk_guard.write_locations import Places, containers_of
+from daemon.agent.reports import Reports
+from daemon.agent.tasks.runner import TaskRunner
+from daemon.node.host.disk_calls import DiskCalls
+from daemon.node.host.view import HostView
+from daemon.state.disk_use import stop_reason, written_bytes, written_bytes_max
+from daemon.state.tenants import name_in_cluster
+from proto.disk_pb2 import DiskStop, WrittenBytes
+from proto.objects_pb2 import Task, TaskStatus
+from proto.process import beat
+
+logger = logging.getLogger(__name__)
+
+CHANGE_PAUSE_S = 0.1  # between rounds that are made for changes of tasks
+CHANGE_PAUSE_PER_TASK_S = 0.005
+SLICE_PAUSE_S = 0.2  # between slices of measuring while there is no hurry
+QUOTA_POLL_S = 1.0  # while a task with a limit runs
+QUOTA_COST_TIMES = 20  # a measurement for quotas is followed by a pause of so many times what it took
+REFRESH_S_MIN = 30.0  # until any change at all is measured
+REFRESH_COST_TIMES = 200
+LOCATE_INTERVAL_S = 60.0
+_VIEWED = ("task", "volume", "tenant", "log")
+
+
+class DiskGuard:
+    """`runners`: those of the tasks that have not ended; None until the host knows its tasks."""
+
+    def __init__(
+        self,
+        meter: DiskMeter,
+        places: Places,
+        view: HostView,
+        node_id: str,
+        runners: Callable[[], Mapping[str, TaskRunner] | None],
+        reports: Reports,
+    ) -> None:
+        self._meter, self._finder, self._view, self._node_id = meter, places, view, node_id
+        self._runners, self._reports = runners, reports
+        self._calls = DiskCalls()
+        self._systems: dict[int, FileSystem] = {}  # by device
+        self._devices: dict[Path, int] = {}  # by root
+        self._located_s, self._unlocated = -math.inf, False
+        self._places: dict[Place, Owned] = {}
+        self._versions: list[int] = []
+        self._changed = trio.Event()
+        self._judge = quota.QuotaJudge()
+        self._reported: dict[str, int] = {}
+
+    def changed(self) -> None:
+        """Call it when the view has changed."""
+        if self._versions != self._view_versions():
+            self._changed.set()
+
+    def status_changes(self, task: Task, status: TaskStatus) -> None:
+        """For `HostView.status_watchers`."""
+        if (task.status.state, task.status.pid) != (status.state, status.pid):
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            while True:
+                await self._wait(await self._round())
+        finally:
+            for system in self._systems.values():
+                system.close()
+
+    def _view_versions(self) -> list[int]:
+        return [self._view.version(kind) for kind in _VIEWED]
+
+    async def _round(self) -> dict[FileSystem, Level]:
+        """Returns the file systems that answered."""
+        self._changed, runners = trio.Event(), self._runners()
+        if runners is not None and (self._versions != self._view_versions() or not self._finder.is_complete):
+            self._versions = self._view_versions()
+            self._places = await self._finder.find(each for each in self._view.tasks if each.meta.id in runners)
+        await self._locate(self._finder.roots(self._places))
+        levels: dict[FileSystem, Level] = {}
+        async with trio.open_nursery() as nursery:
+            for device, system in self._systems.items():
+                nursery.start_soon(self._inspect, system, self._places_on(device), levels)
+        if runners is not None:
+            self._apply_quotas()
+        return {system: levels[system] for system in self._systems.values() if system in levels}
+
+    async def _locate(self, roots: Mapping[Path, bool]) -> None:
+        """Finds their file systems, and again from time to time: a disk may have been mounted there."""
+        if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
+            return
+        self._located_s = trio.current_time()
+        before, devices = self._systems, self._devices
+        self._systems, self._devices = {}, {}
+        for root, keeps_ballast in roots.items():
+            if (found := await self._calls.ask(root, partial(self._meter.locate, root))) is None:
+                continue
+            device, folder = found
+            self._devices[root] = device
+            if device not in self._systems:
+                known = before.pop(device, None) if devices.get(root) == device else None
+                self._systems[device] = known or FileSystem(self._meter, folder, keeps_ballast)
+        self._unlocated = roots.keys() != self._devices.keys()
+        for system in before.values():
+            system.close()
+
+    def _places_on(self, device: int) -> dict[Place, Owned]:
+        return {
+            place: owned
+            for place, owned in self._places.items()
+            if owned.root is None or self._devices.get(owned.root) == device
+        }
+
+    async def _inspect(
+        self, system: FileSystem, places: Mapping[Place, Owned], levels: dict[FileSystem, Level]
+    ) -> None:
+        now_s, (step, _) = trio.current_time(), self._step(system)
+
+        def measure() -> tuple[Level, Snapshot | None]:
+            level = system.level()
+            everything = system.begun is None or pressure.has_moved(system.begun, level, step)
+            if not (everything or system.is_measuring or system.lacks(places)):
+                return level, None
+            snapshot = system.measure(places, everything, now_s)
+            return snapshot.level, snapshot
+
+        if (answer := await self._calls.ask(system, measure)) is None:
+            return
+        levels[system], snapshot = answer
+        if snapshot is not None:
+            self._stop(pressure.culprits(system.history, places))
+        if system.ballast_is_due(levels[system]):  # only now, or the culprit would take it
+            await self._calls.ask(system, system.move_ballast)
+
+    def _step(self, system: FileSystem) -> tuple[Amount, float]:
+        """The change after which everything is measured again, and until when that holds."""
+        if system.begun is None:
+            return Amount(), math.inf
+        step, now_s = pressure.step(system.begun), trio.current_time()
+        refresh_s = system.begun_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
+        quota_s = system.begun_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
+        if now_s >= refresh_s:
+            return step._replace(bytes=min(step.bytes, quota.REPORT_STEP_BYTES)), math.inf
+        if now_s >= quota_s:
+            return step._replace(bytes=min(step.bytes, quota.GRACE_BYTES // 2)), refresh_s
+        return step, min(quota_s, refresh_s)
+
+    async def _wait(self, levels: Mapping[FileSystem, Level]) -> None:
+        if any(system.is_measuring and pressure.is_tight(level) for system, level in levels.items()):
+            return
+        has_writers = any(owned.writers for owned in self._places.values())
+        poll_s_max = QUOTA_POLL_S if self._has_limits() else beat.CALM_S
+
+        async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
+            def is_due(measured: Level) -> bool:
+                level = system.without_ballast(measured)
+                return system.ballast_is_due(level) or pressure.has_moved(system.begun or level, level, step)
+
+            await self._meter.wait_until(system.folder, is_due, poll_s)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            scope = nursery.cancel_scope
+            if len(levels) < len(self._systems) or self._unlocated or not self._versions:
+                scope.deadline = trio.current_time() + (beat.CALM_S if self._versions else QUOTA_POLL_S)
+            for system, level in levels.items():
+                step, until_s = self._step(system)
+                scope.deadline = min(
+                    scope.deadline, trio.current_time() + SLICE_PAUSE_S if system.is_measuring else until_s
+                )
+                nursery.start_soon(
+                    watch, system, step, min(pressure.poll_s(level), poll_s_max) if has_writers else poll_s_max
+                )
+            await trio.sleep(CHANGE_PAUSE_S + CHANGE_PAUSE_PER_TASK_S * self._view.count("task"))
+            await self._changed.wait()
+            scope.cancel()
+
+    # ---- quotas --------------------------------------------------------------------------------------
+
+    def _room(self) -> dict[str, int]:
+        """By tenant with a limit: what it may keep on this host."""
+        found = {}
+        for _, item in self._view.items_of("tenant"):
+            if (limit := written_bytes_max(tenant := item.tenant)) is not None:
+                elsewhere = written_bytes(tenant) - tenant.disk_use.written_bytes.get(self._node_id, 0)
+                found[tenant.meta.name] = limit - elsewhere
+        return found
+
+    def _has_limits(self) -> bool:
+        room = self._room()
+        return bool(room) and any(owned.writers and owned.tenant in room for owned in self._places.values())
+
+    def _apply_quotas(self) -> None:
+        sizes: dict[Place, Amount] = {}
+        written: dict[str, int] = {}
+        for snapshot in (system.history[-1] for system in self._systems.values() if system.history):
+            written.update(snapshot.written)
+            for place, size in snapshot.sizes.items():
+                if place in self._places:
+                    sizes[place] = Amount(*map(sum, zip(sizes.get(place, Amount()), size, strict=True)))
+        self._stop(self._judge.verdicts(sizes, self._places, written, self._room()))
+        if self._reported or sizes.keys() == self._places.keys():  # a part would replace the whole that is stored
+            isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
+            used = {name: each for name, each in quota.bytes_by_tenant(sizes, self._places).items() if name in isolated}
+            self._reported = quota.to_report(used, self._reported)
+            self._reports.written(WrittenBytes(by_tenant=self._reported))
+
+    def _stop(self, verdicts: Iterable[Verdict]) -> None:
+        for verdict in verdicts:
+            if (runner := (self._runners() or {}).get(verdict.task_id)) is None:
+                continue
+            if verdict.urgent:
+                for container_id in containers_of(runner.task, runner.status):
+                    self._meter.kill(container_id)
+            if not runner.status.HasField("disk_stop"):
+                node = self._view.node(self._node_id)
+                stop = DiskStop(node=node.meta.name if node is not None else "its host")
+                stop.MergeFrom(verdict.stop)
+                logger.warning("task %s %s", name_in_cluster(runner.task), stop_reason(stop))
+                runner.stop_for_disk(stop)

@@ -1,0 +1,179 @@
+"""Measures folders and open files on this machine, and holds space in reserve. Methods block unless they are async.
+
+Tasks control what is measured, so no link is followed and no other file system is entered.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import stat
+import threading
+from collections.abc import Callable, Generator, Sequence
+from pathlib import Path
+
+import trio
+
+from daemon.agent.disk_guard.model import Amount, Level
+from proto.process import clock
+from proto.process.folders import nearest_existing
+from runtime.cgroups import Groups, kernel_text, process_ids
+
+ENTRIES_AT_ONCE = 256
+DEPTH_MAX = 128  # of folders; each level holds two descriptors
+BALLAST_FILES = 16  # so that it holds inodes too
+_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+
+Scan = Generator[None, None, Amount]  # pauses after every few entries
+
+
+class Ballast:
+    """Space on a file system, held by files without a name. It is released when the daemon ends, at the latest."""
+
+    def __init__(self, folder: Path, size_bytes: int) -> None:
+        """Raises OSError."""
+        self._files: list[int] = []
+        try:
+            for _ in range(BALLAST_FILES):
+                self._files.append(os.open(folder, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600))
+                os.posix_fallocate(self._files[-1], 0, size_bytes // BALLAST_FILES)
+        except OSError:
+            self.release()
+            raise
+        self.amount = Amount(size_bytes, BALLAST_FILES)
+
+    def release(self) -> None:
+        while self._files:
+            os.close(self._files.pop())
+
+
+class DiskMeter:
+    def __init__(self, groups: Groups) -> None:
+        self._groups = groups
+
+    def locate(self, folder: Path) -> tuple[int, Path]:
+        """The number of its file system, and the nearest folder that exists. Raises OSError."""
+        existing = nearest_existing(folder)
+        return existing.stat().st_dev, existing
+
+    def level(self, folder: Path) -> Level:
+        """Raises OSError."""
+        return Level.of(os.statvfs(folder))
+
+    async def wait_until(self, folder: Path, test: Callable[[Level], bool], poll_s: float) -> None:
+        """Returns when the level of the folder passes the test, or cannot be read. It polls in a thread of its own,
+        which does not wake the event loop."""
+        cancelled = threading.Event()
+
+        def poll() -> None:
+            with contextlib.suppress(OSError):
+                while not cancelled.wait(poll_s) and not test(self.level(folder)):
+                    pass
+
+        try:
+            await trio.to_thread.run_sync(poll, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+        finally:
+            cancelled.set()
+
+    def ballast(self, folder: Path, size_bytes: int) -> Ballast:
+        """Raises OSError."""
+        return Ballast(folder, size_bytes)
+
+    def working_s(self) -> float:
+        """A clock for how long measuring takes."""
+        return clock.monotonic_s()
+
+    def scan_folder(self, folder: Path) -> Scan:
+        """The blocks and inodes that it takes; nothing where it is missing."""
+        size_bytes = inodes = 0.0
+        with contextlib.closing(_walk(folder)) as entries:
+            for count, status in enumerate(entries, start=1):
+                names = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
+                size_bytes, inodes = size_bytes + status.st_blocks * 512 / names, inodes + 1 / names
+                if count % ENTRIES_AT_ONCE == 0:
+                    yield
+        return Amount(round(size_bytes), round(inodes))
+
+    def scan_deleted(self, container_id: str, beside: Path) -> Scan:
+        """The deleted files that a container holds open on the file system of `beside`."""
+        found: dict[tuple[int, int], int] = {}
+        try:
+            wanted = _shape(os.statvfs(beside))
+        except OSError:
+            return Amount()
+        for process_id in process_ids(self._groups.of(container_id)):
+            for count, link in enumerate(_descriptors(process_id), start=1):
+                with contextlib.suppress(OSError):
+                    # The overlay of a container has a device number of its own, and the size of the disk below it.
+                    if os.readlink(link).endswith(" (deleted)") and _shape(os.statvfs(link)) == wanted:  # noqa: PTH115
+                        status = os.stat(link)  # noqa: PTH116 - a Path for each of thousands would cost more
+                        if not status.st_nlink:
+                            found[status.st_dev, status.st_ino] = status.st_blocks * 512
+                if count % ENTRIES_AT_ONCE == 0:
+                    yield
+        return Amount(sum(found.values()), len(found))
+
+    def written_bytes(self, container_id: str) -> int:
+        """What the processes of a container, and the children that they have reaped, have written to disks."""
+        total = 0
+        for process_id in process_ids(self._groups.of(container_id)):
+            number = kernel_text(f"/proc/{process_id}/io").partition("\nwrite_bytes: ")[2].partition("\n")[0]
+            total += int(number or 0)
+        return total
+
+    def kill(self, container_id: str) -> None:
+        """Kills the processes of a container. This is quick, and needs no answer from containerd."""
+        for process_id in filter(None, process_ids(self._groups.of(container_id))):  # 0: in another namespace
+            with contextlib.suppress(OSError):
+                os.kill(process_id, signal.SIGKILL)
+
+
+def _shape(status: os.statvfs_result) -> tuple[int, int]:
+    return status.f_blocks, status.f_frsize
+
+
+def _descriptors(process_id: int) -> Sequence[str]:
+    try:
+        return [f"/proc/{process_id}/fd/{name}" for name in os.listdir(f"/proc/{process_id}/fd")]  # noqa: PTH208
+    except OSError:
+        return ()
+
+
+def _walk(top: Path) -> Generator[os.stat_result, None, None]:
+    """Everything below a folder. What goes away meanwhile is left out."""
+    levels: list[tuple[int, os._ScandirIterator[str]]] = []
+
+    def enter(name: str | Path, parent: int | None) -> None:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as undo:
+            descriptor = os.open(name, _FOLDER, dir_fd=parent)
+            undo.callback(os.close, descriptor)
+            levels.append((descriptor, os.scandir(descriptor)))
+            undo.pop_all()
+
+    def leave() -> None:
+        descriptor, entries = levels.pop()
+        entries.close()
+        os.close(descriptor)
+
+    try:
+        enter(top, None)
+        device = os.fstat(levels[0][0]).st_dev if levels else 0
+        while levels:
+            descriptor, entries = levels[-1]
+            try:
+                entry = next(entries)
+            except (StopIteration, OSError):
+                leave()
+                continue
+            try:
+                status = entry.stat(follow_symlinks=False)
+            except OSError:
+                continue
+            if status.st_dev == device:
+                yield status
+                if stat.S_ISDIR(status.st_mode) and len(levels) < DEPTH_MAX:
+                    enter(entry.name, descriptor)
+    finally:
+        while levels:
+            leave()

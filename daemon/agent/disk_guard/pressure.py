@@ -1,0 +1,144 @@
+"""Which tasks are about to fill a file system, and how closely it must be watched. Pure.
+
+The question is who took the last stretch of the file system: as much as is left now, and at least `stretch`. Size does
+not count, nor does writing that replaces data. If tasks took less than half of it, the cause is something else, and no
+task is stopped. Tasks are stopped as late as is safe for the rate at which they grow.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from daemon.agent.disk_guard.model import BYTES, NOTHING, RESOURCES, Amount, Level, Owned, Place, Snapshot, Verdict
+from proto.disk_pb2 import DiskStop
+
+STRETCH_MAX = Amount(192 << 20, 50_000)  # and a 16th of the file system
+FLOOR_MAX = Amount(512 << 20, 100_000)  # and a 10th: what is to stay free however slowly a task grows
+REACTION_S = 2.0  # of a task's growth is kept free too, up to a fifth of the file system in all
+HORIZON_S = 600.0  # a task that needs longer to fill the rest is left to the alert disk-filling
+URGENT_S = 30.0
+RATE_MAX = Amount(4 << 30, 200_000)  # a second; the file system is polled before this rate could fill it
+POLL_S_MIN = 0.05
+STEPS = 8  # places are measured again when one such part of what is free has gone
+SNAPSHOTS_MAX = 16  # for each resource; a stretch spans fewer steps
+SHARED_WRITE_BYTES_MIN = 16 << 20  # less does not tell which of the tasks that share a volume made it grow
+
+
+def stretch(level: Level, resource: int) -> int:
+    """The least growth for which a task is stopped."""
+    return min(level.size[resource] // 16, STRETCH_MAX[resource])
+
+
+def step(level: Level) -> Amount:
+    """The change in use after which places are measured again; 0 for a resource that is not counted."""
+    return Amount(*(max(level.free[each] // STEPS, stretch(level, each) // 4) for each in RESOURCES))
+
+
+def has_moved(before: Level, now: Level, by: Amount) -> bool:
+    return any(0 < by[each] <= abs(now.used[each] - before.used[each]) for each in RESOURCES)
+
+
+def poll_s(level: Level) -> float:
+    """How long the file system may go unwatched."""
+    return max(POLL_S_MIN, min((level.free[each] / RATE_MAX[each] for each in _counted(level)), default=float("inf")))
+
+
+def is_tight(level: Level) -> bool:
+    """Whether a task could be stopped at this level, so that measuring must not be held back."""
+    return any(level.free[each] < _margin(level, each, RATE_MAX[each]) for each in _counted(level))
+
+
+def remembered(history: Sequence[Snapshot], new: Snapshot, places: Mapping[Place, Owned]) -> list[Snapshot]:
+    """The history with a new snapshot. A place that is measured for the first time has not grown so far, unless it
+    began empty. Nor does growth count while no task can write there, as during a restore."""
+    if not history:
+        return [new]
+    known, bases = history[-1].sizes, {}
+    for place, size in new.sizes.items():
+        owned = places[place]
+        if not owned.writers and size != history[0].sizes.get(place):
+            bases[place] = size
+        elif place not in known:
+            bases[place] = NOTHING if owned.began_empty else size
+    useful = {id(each) for resource in _counted(new.level) for each in _rising(history, resource)}
+    kept = [each for each in history if id(each) in useful]
+    if bases:
+        others = [place for place in new.sizes if place not in bases]
+        kept = [replace(old, sizes={place: old.sizes[place] for place in others} | bases) for old in kept]
+    return [*kept, new]
+
+
+def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
+    """The snapshots at which a stretch can begin: a step apart, and emptier than all later ones. So neither frequent
+    measurements nor use that goes up and down push out the past."""
+    found: list[Snapshot] = []
+    for each in history:
+        used = each.level.used[resource]
+        while found and found[-1].level.used[resource] >= used:
+            found.pop()
+        if not found or used - found[-1].level.used[resource] >= step(found[-1].level)[resource]:
+            found.append(each)
+    return found[-SNAPSHOTS_MAX:]
+
+
+def culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned]) -> list[Verdict]:
+    """`history`: oldest first; the last one is the present."""
+    found: dict[str, Verdict] = {}
+    for resource in _counted(history[-1].level):
+        for verdict in _culprits(history, places, resource):
+            found.setdefault(verdict.task_id, verdict)
+    return list(found.values())
+
+
+def _counted(level: Level) -> list[int]:
+    return [each for each in RESOURCES if level.size[each]]
+
+
+def _margin(level: Level, resource: int, rate: float) -> float:
+    size = level.size[resource]
+    return min(min(size / 10, FLOOR_MAX[resource]) + min(rate, RATE_MAX[resource]) * REACTION_S, size / 5)
+
+
+def _culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned], resource: int) -> Iterator[Verdict]:
+    now = history[-1]
+    free, rate = now.level.free[resource], 0.0
+    for start in reversed(history[:-1]):
+        taken = now.level.used[resource] - start.level.used[resource]
+        rate = max(rate, taken / max(now.at_s - start.at_s, POLL_S_MIN))
+        if taken >= max(free, stretch(now.level, resource)):
+            break
+    else:
+        return
+    if free >= _margin(now.level, resource, rate) or free >= rate * HORIZON_S:
+        return
+    growth = {
+        place: size[resource] - start.sizes.get(place, size)[resource]
+        for place, size in now.sizes.items()
+        if place in places and places[place].writers
+    }
+    by_task: dict[str, Counter[Place]] = {}
+    for place, amount in growth.items():
+        for task_id in active_writers(places[place], start.written, now.written):
+            by_task.setdefault(task_id, Counter())[place] = amount
+    growing = {task_id: own for task_id, own in sorted(by_task.items()) if own.total() > 0}
+    if 2 * sum(growth[place] for place in {place for own in growing.values() for place in own}) < taken:
+        return
+    most = max((own.total() for own in growing.values()), default=0)
+    for task_id, own in growing.items():
+        if 2 * own.total() >= most:
+            ((place, _),) = own.most_common(1)
+            reason = DiskStop.REASON_SPACE if resource == BYTES else DiskStop.REASON_INODES
+            yield Verdict(task_id, stop_for(reason, place, places[place], now.sizes[place]), free < rate * URGENT_S)
+
+
+def active_writers(owned: Owned, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
+    """Of the tasks that share a place, those that wrote most. Without figures, as after fallocate(2), all of them."""
+    wrote = {each: max(now.get(each, 0) - before.get(each, 0), 0) for each in owned.writers}
+    most = max(wrote.values(), default=0)
+    return [each for each in owned.writers if 4 * wrote[each] >= most or most < SHARED_WRITE_BYTES_MIN]
+
+
+def stop_for(reason: DiskStop.Reason.ValueType, place: Place, owned: Owned, size: Amount) -> DiskStop:
+    return DiskStop(reason=reason, place=place.kind, name=owned.name, bytes=size.bytes, files=size.inodes)

@@ -1,0 +1,135 @@
+"""Finds the places that the tasks of this host write to outside sized volumes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from daemon.agent.disk_guard.model import Owned, Place
+from daemon.agent.tasks.volumes import volume_ids
+from daemon.node.config.sections import Config
+from daemon.node.host.view import HostView
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.disk_pb2 import DiskStop
+from proto.process import clock
+from runtime.errors import RuntimeFailure
+from runtime.logs.ids import of_init
+from runtime.runtime import Runtime
+from spec.volumes.storage import LOCAL, driver_of
+from storage import mount_plan
+from storage.errors import StorageFailure
+from storage.volumes import LocalVolumes
+
+CONTAINERD_S_MAX = 0.5  # a writable layer that it does not name in time is asked for again
+
+
+class Places:
+    def __init__(self, config: Config, view: HostView, runtime: Runtime, volumes: LocalVolumes) -> None:
+        self._config, self._view, self._runtime, self._volumes = config, view, runtime, volumes
+        self._pools = {each.name: each.path for each in config.storage.pools}
+        self._began_unix_ms = clock.unix_ms()
+        self._containerd: Path | None = None
+        self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
+        self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
+        self._anonymous: dict[Place, Owned] = {}
+        self.is_complete = False  # containerd has said all that `find` asked
+
+    def roots(self, places: Mapping[Place, Owned]) -> dict[Path, bool]:
+        """The folders whose file systems are watched, each with whether it gets a ballast. Pools get none, since open
+        files would keep them from being unmounted. Nor do logs, which may be in memory."""
+        config = self._config
+        own = (config.host.state_folder, self._containerd, config.storage.volumes_folder)
+        others = (config.logs.folder, *(owned.root for owned in places.values()))
+        return {root: root in own for root in (*own, *others) if root is not None}
+
+    async def find(self, tasks: Iterable[objects.Task]) -> dict[Place, Owned]:
+        """`tasks`: those that may have processes here."""
+        tasks, self.is_complete = list(tasks), False
+        with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
+            await self._ask_containerd(tasks)
+        found = dict(self._named_volumes(tasks))
+        for task in tasks:
+            found.update(self._of_task(task))
+        # An anonymous volume outlives its task, and counts for its tenant as long as the cluster remembers that task.
+        self._anonymous = {
+            place: owned
+            for place, owned in (self._anonymous | found).items()
+            if place.kind == DiskStop.PLACE_ANONYMOUS_VOLUME
+            and (place in found or self._view.keeps_log(owned.writers[0]))
+        }
+        found = {place: replace(owned, writers=()) for place, owned in self._anonymous.items()} | found
+        return found
+
+    async def _ask_containerd(self, tasks: list[objects.Task]) -> None:
+        keys = {(each, task.status.host_restarts): task for task in tasks for each in containers_of(task, task.status)}
+        digests = {task.image_digest for task in tasks}
+        self._layers = {key: path for key, path in self._layers.items() if key in keys}
+        self._image_volumes = {digest: each for digest, each in self._image_volumes.items() if digest in digests}
+        if self._containerd is None:
+            self._containerd = max(await self._runtime.spaces.folders(), default=None)
+        complete = True
+        for key, task in keys.items():
+            try:
+                if key not in self._layers:
+                    self._layers[key] = await self._runtime.writable_layer(key[0])
+                if task.image_digest not in self._image_volumes:
+                    config = await self._runtime.images.config(task.image_digest)
+                    self._image_volumes[task.image_digest] = tuple(config.volumes)
+            except RuntimeFailure:  # it is not created yet
+                complete = False
+        self.is_complete = complete
+
+    def _named_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Place, Owned]]:
+        writers: dict[str, list[str]] = {}
+        for task in tasks:
+            writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
+            for name, volume_id in volume_ids(task, self._view).items():
+                if name in writable:
+                    writers.setdefault(volume_id, []).append(task.meta.id)
+        for volume in self._view.volumes:
+            if driver_of(volume.storage) == LOCAL:
+                root, volume_id = self._pools.get(volume.pool, self._config.storage.volumes_folder), volume.meta.id
+                ids, fresh = tuple(writers.get(volume_id, ())), volume.fresh and not volume.HasField("source")
+                owned = Owned(root, root / volume_id / "data", tenant_of(volume), ids, volume.meta.name, fresh)
+                yield Place(DiskStop.PLACE_VOLUME, volume_id), owned
+
+    def _of_task(self, task: objects.Task) -> Iterator[tuple[Place, Owned]]:
+        task_id, config = task.meta.id, self._config
+        is_new = not 0 < task.status.started_unix_ms < self._began_unix_ms
+
+        def owned(root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new) -> Owned:
+            return Owned(root, path, tenant_of(task), (task_id,), name, began_empty)
+
+        yield Place(DiskStop.PLACE_LOGS, task_id), owned(config.logs.folder, config.logs.folder / task_id)
+        for container_id in containers_of(task, task.status):
+            yield Place(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
+            if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd:
+                yield Place(DiskStop.PLACE_LAYER, container_id), owned(self._containerd, layer)
+        for first, target in self._anonymous_mounts(task):
+            volume_id = mount_plan.anonymous_id(first, target)
+            path = self._volumes.path(volume_id)
+            yield (
+                Place(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
+                owned(config.storage.volumes_folder, path, target, is_new and first == task_id),
+            )
+
+    def _anonymous_mounts(self, task: objects.Task) -> Iterator[tuple[str, str]]:
+        """The mount points, each with the id of the first task that had the volume."""
+        with contextlib.suppress(StorageFailure):  # such a task does not start
+            for need in mount_plan.plan(task.spec.container.mounts, self._image_volumes.get(task.image_digest, ())):
+                if isinstance(need, mount_plan.VolumeNeed) and not need.name:
+                    yield task.inherits or task.meta.id, need.target
+                elif isinstance(need, mount_plan.ShippedNeed) and not need.read_only:
+                    yield task.meta.id, need.target
+
+
+def containers_of(task: objects.Task, status: objects.TaskStatus) -> list[str]:
+    """Ids of the containers that the task may have now."""
+    starting = status.state < objects.TASK_STATE_RUNNING
+    count = len(task.spec.container.init_tasks) if starting else 0
+    return [task.meta.id, *(of_init(task.meta.id, number) for number in range(1, count + 1))]

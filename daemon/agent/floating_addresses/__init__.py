@@ -1,0 +1,1 @@
+"""Holds the floating addresses that the leader has assigned to this host."""

@@ -1,0 +1,190 @@
+"""Holds the floating addresses that the cluster gave to this host, for as long as it is known to count as up.
+
+The leader moves an address when it has not heard of its host for `host_down_ms`. It hears a report after that was
+sent, so an address that goes within `host_down_ms` of the sending of the last report that was acknowledged has gone
+before another host takes it. The kernel itself drops it then (net/overlay/floating.py), whatever fairwayd does.
+
+While the leader is slow or there is none, the host renews what it had by itself, as long as it is not cut off
+(failsafe.py) and no other machine answers for the address.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import trio
+
+from daemon.agent.floating_addresses.failsafe import Failsafe
+from daemon.node.host.view import HostView
+from net.errors import NetworkError
+from net.overlay.floating import FloatingAddresses
+from net.overlay.floating_plan import valid_seconds
+
+logger = logging.getLogger(__name__)
+
+LOOK_INTERVAL_S = 0.25  # while an address is held
+ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
+OVERDUE_SHARE = 0.42  # of the lease: an acknowledgement is overdue, and there is still time to ask others
+ASKING_SHARE = 0.11  # of the lease: for their answers
+# In a row, before an address that has lapsed is taken again: one probe can miss its new holder, as a partition ends.
+RETAKE_ROUNDS_MIN = 3
+# On the only voter. No other host can become leader, so its addresses can outlast a stall or a restart of fairwayd.
+ONLY_VOTER_LEASE_S = 30.0
+
+
+class FloatingAgent:
+    """`run` it beside the session with the leader, which says what was acknowledged."""
+
+    def __init__(
+        self,
+        kernel: FloatingAddresses,
+        view: HostView,
+        node_id: str,
+        lease_s: float,
+        failsafe: Failsafe | None = None,
+        majority_silent_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """`majority_silent_s`: see RaftStatus."""
+        self._majority_silent_s = majority_silent_s
+        self._view = view
+        self._node_id = node_id
+        self._lease_s = lease_s
+        self._failsafe = failsafe
+        self._kernel = kernel
+        self._acknowledged_s: float | None = None  # when the last report was sent that was acknowledged
+        self._renewed_s: dict[str, float] = {}  # address that this host is entitled to -> when its lease began
+        self._in_kernel_s: dict[str, float] = {}  # the same, as the kernel was last told
+        self._yielded_s: dict[str, float] = {}  # address -> when another machine answered for it
+        self._connected_rounds = 0  # in a row, without the leader
+        self._given: list[str] = []  # by the cluster, at the last look
+        self._wake = trio.Event()
+        self._problems: list[str] = []
+
+    def changed(self) -> None:
+        """The view has changed."""
+        self._wake.set()
+
+    def acknowledged(self, sent_s: float) -> None:
+        """The leader heard the report that was sent at that time (trio's clock)."""
+        # A leader that is cut off still acknowledges its own reports, while the others count its silence already.
+        self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
+        if self._failsafe is not None:
+            self._failsafe.forget()
+        if self._given or self._kernel.held:
+            self._wake.set()
+
+    async def run(self) -> None:
+        """Until cancelled; then the addresses go when their time is over."""
+        async with trio.open_nursery() as nursery:
+            if self._failsafe is not None:
+                await self._adopt()
+            while True:
+                self._wake = trio.Event()
+                taken = await self._hold()
+                for address in taken:
+                    nursery.start_soon(self._announce, address)
+                if self._failsafe is not None and await self._renew_without_leader(self._failsafe):
+                    continue
+                with trio.move_on_after(self._rest_s()):
+                    await self._wake.wait()
+
+    def _rest_s(self) -> float:
+        """The kernel counts whole seconds, which leaves little time once an acknowledgement is overdue."""
+        if not self._renewed_s:
+            return float("inf")
+        overdue_in_s = max(self._renewed_s.values()) + self._lease_s * OVERDUE_SHARE - trio.current_time()
+        return overdue_in_s if 0 < overdue_in_s < LOOK_INTERVAL_S else LOOK_INTERVAL_S
+
+    async def _adopt(self) -> None:
+        """What the last process held: it is renewed or taken away like any other."""
+        if not (given := self._own_addresses()):
+            return
+        try:
+            await trio.to_thread.run_sync(self._kernel.adopt, given)
+        except NetworkError as error:
+            logger.warning("%s", error)
+        self._renewed_s = dict.fromkeys(self._kernel.held, trio.current_time() - self._lease_s * OVERDUE_SHARE)
+        self._in_kernel_s = dict(self._renewed_s)
+
+    async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
+        """Whether it has changed a lease."""
+        started_s, timeout_s = trio.current_time(), self._lease_s * ASKING_SHARE
+        overdue_s = started_s - self._lease_s * OVERDUE_SHARE
+        if not self._renewed_s or (self._acknowledged_s is not None and self._acknowledged_s > overdue_s):
+            self._connected_rounds = 0
+            return False
+        rivals: dict[str, str] = {}
+
+        async def probe(address: str) -> None:
+            rivals[address] = await trio.to_thread.run_sync(self._kernel.rival, address, timeout_s)
+
+        async with trio.open_nursery() as nursery:
+            for address in self._renewed_s:
+                nursery.start_soon(probe, address)
+            cut_off = await failsafe.is_cut_off([each for each in self._view.nodes if each.voter], timeout_s)
+        await trio.sleep_until(started_s + timeout_s)
+        self._connected_rounds = 0 if cut_off else self._connected_rounds + 1
+        for address, rival in rivals.items():
+            if rival:
+                logger.warning("%s answers for the floating address %s, and the leader does not answer", rival, address)
+                del self._renewed_s[address]
+                self._yielded_s[address] = started_s
+            elif self._connected_rounds >= (1 if address in self._kernel.held else RETAKE_ROUNDS_MIN):
+                self._renewed_s[address] = started_s
+        return not cut_off or any(rivals.values())
+
+    async def _hold(self) -> list[str]:
+        """Addresses that are new here."""
+        own, before = self._view.node(self._node_id), self._kernel.held
+        self._given = self._own_addresses() if own is not None else []
+        self._follow_leader()
+        only_voter = bool(self._given) and [each.meta.id for each in self._view.nodes if each.voter] == [self._node_id]
+        lease_s = max(self._lease_s, ONLY_VOTER_LEASE_S) if only_voter else self._lease_s
+        wanted = {}
+        for each, renewed_s in self._renewed_s.items():
+            remaining_s = renewed_s + lease_s - trio.current_time()
+            if remaining_s > LOOK_INTERVAL_S:
+                news = renewed_s != self._in_kernel_s.get(each) or each not in before
+                wanted[each] = valid_seconds(remaining_s) if news else 0
+        self._in_kernel_s = dict(self._renewed_s)
+        try:
+            address = own.address if own is not None else ""
+            taken, problems = await trio.to_thread.run_sync(self._kernel.hold, wanted, address)
+        except NetworkError as error:
+            taken, problems = [], [str(error)]
+        for each in problems:
+            if each not in self._problems:
+                logger.warning("%s", each)
+        self._problems = problems
+        for each in sorted(before - self._kernel.held):
+            logger.info("floating address %s is not here any more", each)
+        return taken
+
+    def _follow_leader(self) -> None:
+        """Leases end with the cluster's assignment, and begin again with every acknowledgement."""
+        self._renewed_s = {each: since_s for each, since_s in self._renewed_s.items() if each in self._given}
+        self._yielded_s = {each: since_s for each, since_s in self._yielded_s.items() if each in self._given}
+        for each in self._given:
+            last_s = self._renewed_s.get(each, self._yielded_s.get(each, float("-inf")))
+            if self._acknowledged_s is not None and self._acknowledged_s > last_s:
+                self._renewed_s[each] = self._acknowledged_s
+
+    def _own_addresses(self) -> list[str]:
+        return [
+            key.partition("/")[2]
+            for key, item in self._view.items_of("floating")
+            if item.floating.holder_id == self._node_id
+        ]
+
+    async def _announce(self, address: str) -> None:
+        logger.info("floating address %s is here now", address)
+        started_s = trio.current_time()
+        for after_s in ANNOUNCE_AFTER_S:
+            await trio.sleep_until(started_s + after_s)
+            if address not in self._kernel.held:
+                return
+            try:
+                self._kernel.announce(address)
+            except NetworkError as error:
+                logger.warning("%s", error)

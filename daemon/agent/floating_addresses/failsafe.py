@@ -1,0 +1,76 @@
+"""Whether a host that the leader does not answer may keep its floating addresses.
+
+It may while it is not cut off: then no leader can be at work without it, or it would have heard. The kernels of the
+voters answer also while their daemons are slow or gone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+import grpc
+import trio
+
+from daemon.node.rpc.peers import Peers
+from proto import objects_pb2 as objects
+from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
+from proto.process.grpc_trio import call
+from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
+
+
+def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Collection[str]) -> bool:
+    """Whether a leader may be at work out of this host's reach. Pure.
+
+    All are node ids. `reached`: voters whose kernels answer; `leaders`: whom those take for the leader."""
+    beyond = set(voters) - set(reached)
+    return not reached or len(beyond) > len(voters) / 2 or not set(leaders) <= set(reached)
+
+
+class Failsafe:
+    """Asks the voters. `leader_of` returns the id of the leader that a voter follows, empty for none, and None where
+    its daemon fails to answer."""
+
+    def __init__(
+        self,
+        leader_of: Callable[[objects.Node], Awaitable[str | None]],
+        sockets: Sockets,
+        address_of: AddressOf = as_given,
+    ) -> None:
+        self._address_of = address_of
+        self._sockets = sockets
+        self._leader_of = leader_of
+        self._leaders: dict[str, str] = {}  # by voter: its last answer counts while it is too slow for another
+
+    def forget(self) -> None:
+        """The leader answers again."""
+        self._leaders.clear()
+
+    async def is_cut_off(self, voters: Sequence[objects.Node], timeout_s: float) -> bool:
+        reached: set[str] = set()
+
+        async def knock(voter: objects.Node) -> None:
+            if await self._sockets.answers(self._address_of(voter.meta.id, voter.address), voter.api_port, timeout_s):
+                reached.add(voter.meta.id)
+
+        async def ask(voter: objects.Node) -> None:
+            with trio.move_on_after(timeout_s):
+                if (leader := await self._leader_of(voter)) is not None:
+                    self._leaders[voter.meta.id] = leader
+
+        async with trio.open_nursery() as nursery:
+            for voter in voters:
+                nursery.start_soon(knock, voter)
+                nursery.start_soon(ask, voter)
+        leaders = {self._leaders.get(each, "") for each in reached} - {""}
+        return is_cut_off([each.meta.id for each in voters], reached, leaders)
+
+
+async def leader_of(peers: Peers, voter: objects.Node) -> str | None:
+    """For `Failsafe`."""
+    with contextlib.suppress(grpc.aio.AioRpcError):
+        stub = peers.host(voter.meta.id, voter.address, voter.api_port)
+        reply: FindLeaderReply = await call(stub.FindLeader(FindLeaderRequest()))  # type: ignore[arg-type]
+        return reply.node_id
+    return None

@@ -1,0 +1,1 @@
+"""Keeps on this host the images that its tasks need."""

@@ -1,0 +1,328 @@
+"""Keeps the cluster's images on this host: fetches what it lacks from hosts that hold it, drops what is gone.
+
+In a small cluster every image is wanted on every host, so that a task can start anywhere without waiting. In a large
+one that holds for voters; other hosts fetch ahead only for updates of their tasks (daemon/state/images.py). An image
+that a task needs now does not wait for others. Where the disk fills, those that no task here needs are given up
+(daemon/agent/garbage/). Files of projects are kept by voters, and by workers while a task there mounts them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from functools import partial
+
+import trio
+
+from daemon.agent import project_file_access
+from daemon.agent.images.plan import images_in_turn
+from daemon.agent.images.sources import ImageSources, blob_from, holds
+from daemon.agent.reports import Reports
+from daemon.agent.task_failure import TaskFailure
+from daemon.node.host.disk_space import Room
+from daemon.node.host.view import HostView
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.service import Receive
+from daemon.node.runtime_failures import refused
+from daemon.state.images import further_digests, is_on_demand, keeps_all_images, name_on_hosts, scope_of
+from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
+from proto.host_pb2 import OfferedLayer
+from proto.process import beat
+from runtime.errors import RuntimeFailure, Unavailable
+from runtime.images.manifests import Blob
+from runtime.images.space import ImageSpaces
+from runtime.images.store import ImageStore
+from runtime.model import LoadedImage
+from spec.words import bytes_text
+
+logger = logging.getLogger(__name__)
+
+RETRY_S_MIN = 0.5
+RETRY_S_MAX = 30.0
+ENSURE_TRIES_MAX = 3
+LAYERS_AT_ONCE_MAX = 4
+OFFERED_AT_ONCE_MAX = 2  # layers
+OFFERED_KEPT_S = 120.0  # after the last one, for the rest of the image
+NEEDED_AT_ONCE_MAX = 2  # images
+UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
+LOOK_INTERVAL_S = 30.0
+PROGRESS_LOOK_S = 0.5
+PROGRESS_STEP_PERCENT = 10  # each step is a write to the store
+
+
+class ImageAgent:
+    """Observes containerd's images and the view, fetches and removes images."""
+
+    def __init__(
+        self,
+        images: ImageStore,
+        spaces: ImageSpaces,
+        view: HostView,
+        peers: Peers,
+        reports: Reports,
+        room: Room,
+        node_id: str,
+    ) -> None:
+        self._images = images
+        self._spaces = spaces
+        self.room = room
+        self._view = view
+        self._peers = peers
+        self._reports = reports
+        self._node_id = node_id
+        self._ensuring: dict[str, trio.Lock] = {}  # one for each image that was ever needed here
+        self._ready: set[str] = set()  # unpacked here, as far as is known
+        self._unknown_since_s: dict[str, float] = {}
+        self._held: list[str] = []  # at the last report
+        self._reported = trio.lowlevel.ParkingLot()
+        self._wake = trio.Event()
+        self._ahead: set[str] | None = None  # digests to fetch before a task needs them; None: all
+        self._fetching: dict[str, trio.Lock] = {}  # by digest
+        self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
+        self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
+        self._at_once = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # what tasks wait for does not queue behind those
+
+    def changed(self) -> None:
+        """The view has changed in a way that concerns images, or an image was loaded here."""
+        self._wake.set()
+
+    def follow_tasks(self) -> None:
+        """The view has changed in a way that may concern which images to fetch ahead."""
+        before, cluster = self._ahead, self._view.cluster
+        on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
+        if on_demand and not keeps_all_images(self._view.node(self._node_id)):
+            self._ahead = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
+        else:
+            self._ahead = None
+        if self._ahead != before:
+            self.changed()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        retry_s = RETRY_S_MIN
+        while True:
+            self._wake = trio.Event()
+            try:
+                complete = await self._reconcile()
+            except Exception as error:
+                logger.warning("images: %s", error)
+                complete = False
+            retry_s = RETRY_S_MIN if complete else min(2 * retry_s, RETRY_S_MAX)
+            with trio.move_on_at(beat.due(LOOK_INTERVAL_S) if complete else trio.current_time() + retry_s):
+                await self._wake.wait()
+
+    async def _reconcile(self) -> bool:
+        """Whether all images that are wanted are here now, as far as there is room."""
+        self.follow_tasks()
+        await self._report()
+        complete = True
+        needed = self.needed()
+        keeps_files = project_file_access.votes(self._view.node(self._node_id))
+        for image in images_in_turn(self._view.images):
+            if image.manifest_digest not in needed:
+                if self._ahead is not None and image.manifest_digest not in self._ahead:
+                    continue
+                if is_project_files(image.meta.name) and not keeps_files:
+                    continue
+                if not self.room.has(image.manifest_digest, image.size_bytes):
+                    continue
+            try:
+                await self._fetch(image, self._in_advance)
+            except RuntimeFailure as error:
+                logger.warning("image %s: %s", image.meta.name, error)
+                complete = False
+        if self._view.complete:
+            await self._remove_unknown()
+        return complete
+
+    async def _report(self) -> None:
+        held = sorted({image.manifest_digest for image in await self._images.list()})
+        self._reports.images(held)
+        self._held = held
+        self._reported.unpark_all()
+
+    async def take_offered(self, sender_id: str, receive: Receive) -> None:
+        """Reads the layers that the leader offers during a pull (daemon/workloads/images/offers.py), as far as there is room,
+        and keeps them until the image is here. Raises Refused."""
+        first: OfferedLayer | None = await receive()
+        sender = self._view.node(sender_id)
+        if first is None or sender is None or not self.room.has(first.manifest_digest, first.image_size_bytes):
+            return
+        seats = trio.Semaphore(OFFERED_AT_ONCE_MAX)
+
+        async def take(layer: Blob) -> None:
+            try:
+                await store(layer)
+            except RuntimeFailure as error:
+                logger.info("layer %s is not taken in advance: %s", layer.digest, error)
+            finally:
+                seats.release()
+
+        try:
+            async with self._images.layers_ahead(partial(blob_from, self._peers, sender)) as store:
+                async with trio.open_nursery() as nursery:
+                    offered: OfferedLayer | None = first
+                    while offered is not None:
+                        await seats.acquire()
+                        nursery.start_soon(take, Blob(offered.digest, offered.size_bytes, ""))
+                        offered = await receive()
+                with trio.move_on_after(OFFERED_KEPT_S):
+                    while first.manifest_digest not in self._held:
+                        await self._reported.park()
+        except RuntimeFailure as error:
+            raise refused(error) from error
+
+    async def _remove_unknown(self) -> None:
+        nodes, own = self._view.nodes, self._node_id
+        kept = (image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, own))
+        wanted = {image.manifest_digest for image in kept} | self.needed()
+        held = await self._images.list()
+        unknown = {image.manifest_digest for image in held} - wanted
+        now_s = trio.current_time()
+        self._unknown_since_s = {digest: self._unknown_since_s.get(digest, now_s) for digest in unknown}
+        for image in {image.manifest_digest: image for image in held}.values():
+            # One that was loaded here a moment ago may not be committed yet.
+            if now_s - self._unknown_since_s.get(image.manifest_digest, now_s) >= UNKNOWN_KEPT_S:
+                await self._remove(image)
+
+    async def _remove(self, image: LoadedImage) -> None:
+        digest = image.manifest_digest
+        async with self._ensuring.setdefault(digest, trio.Lock()):
+            if digest in self.needed():  # by now
+                return
+            logger.info("removing image %s: it is not needed here", image.name)
+            self.doubt(digest)
+            await self._images.remove(digest)
+            await self._report()
+
+    async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
+        """The image is here and unpacked when this returns. Raises TaskFailure."""
+        lock = self._ensuring.setdefault(digest, trio.Lock())  # tasks of one image often come together
+        async with self._watched(digest, f"image {name}", progress), lock:
+            if digest not in self._ready:
+                await self._make_ready(digest, name)
+
+    async def hold(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
+        """Files of a project are here when this returns; nothing is unpacked. Raises TaskFailure."""
+        async with self._watched(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
+            await self._make_ready(digest, name, unpack=False)
+        return next((i for i in self._view.images if i.manifest_digest == digest), objects.Image())
+
+    @contextlib.asynccontextmanager
+    async def _watched(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
+        """Tells how far the image is, whichever task is doing the work."""
+
+        async def tell() -> None:
+            while True:
+                progress(self._step(digest, name))
+                await trio.sleep(PROGRESS_LOOK_S)
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(tell)
+                yield
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None
+
+    def _step(self, digest: str, name: str) -> str:
+        fetched_bytes, size_bytes = self._fetched.get(digest, (0, 0))
+        layer = self._images.unpacking(digest)
+        if layer is not None:
+            return f"unpacking {name}: layer {layer.number} of {layer.count} ({bytes_text(layer.size_bytes)})"
+        if size_bytes:
+            percent = min(100 * fetched_bytes // size_bytes, 100) // PROGRESS_STEP_PERCENT * PROGRESS_STEP_PERCENT
+            return f"fetching {name}: {percent}% of {bytes_text(size_bytes)}"
+        return f"checking {name}" if digest in self._held else f"waits to fetch {name}"
+
+    async def _make_ready(self, digest: str, name: str, *, unpack: bool = True) -> None:
+        failure = "no host holds it"
+        for _ in range(ENSURE_TRIES_MAX):
+            try:
+                if not await self._images.has(digest):
+                    image = next((i for i in self._view.images if i.manifest_digest == digest), None)
+                    if image is None:
+                        break
+                    await self._fetch(image, self._at_once)
+                if unpack:
+                    await self._images.unpack(digest)
+                    self._ready.add(digest)
+                return
+            except RuntimeFailure as error:
+                failure = str(error)
+        raise TaskFailure(f"{'image ' if unpack else ''}{name} is not available: {failure}")
+
+    def doubt(self, digest: str) -> None:
+        """Something of an image that was here is not: the next `ensure` looks again."""
+        self._ready.discard(digest)
+
+    def needed(self) -> set[str]:
+        """Digests of images that tasks of this host are made of."""
+        tasks = self._view.tasks
+        found = {task.image_digest for task in tasks}
+        return found | {digest for task in tasks for digest in further_digests(task.spec.container)}
+
+    async def pack(self, digest: str) -> bool:
+        """Removes what was unpacked of an image, unless a task here needs it: then False. Raises RuntimeFailure."""
+        async with self._ensuring.setdefault(digest, trio.Lock()):
+            if digest in self.needed():
+                return False
+            self.doubt(digest)
+            await self._spaces.pack(digest)
+            return True
+
+    async def give_up(self, digest: str, others: Iterable[str]) -> bool:
+        """Removes an image that no task here needs, once `others`, hosts that keep it, have shown that they have all of
+        it; False where one needs it or does not show it. Raises RuntimeFailure."""
+        one = self._fetching.setdefault(digest, trio.Lock())
+        async with self._ensuring.setdefault(digest, trio.Lock()), one:
+            blobs = await self._images.blobs(digest)
+            for other in others:
+                if not await holds(self._view, self._peers, other, blobs):
+                    logger.info("image %s stays: %s does not show that it has it", digest, other)
+                    return False
+            if digest in self.needed():
+                return False
+            self.doubt(digest)
+            self.room.given_up.add(digest)
+            await self._images.remove(digest)
+            await self._report()
+            return True
+
+    async def _fetch(self, image: objects.Image, lane: trio.Lock | trio.Semaphore) -> None:
+        """Raises RuntimeFailure."""
+        digest = image.manifest_digest
+        one = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
+        async with lane, one:
+            if await self._images.has(digest):
+                return
+            project_files = is_project_files(image.meta.name)
+            sources = ImageSources(digest, self._view, self._peers, self._node_id, project_files=project_files)
+            if not sources.holders:
+                raise Unavailable("no host that is up holds it; load or pull it again")
+            began_s = trio.current_time()
+            self._fetched[digest] = 0, image.size_bytes
+            try:
+                fetched = await self._images.import_blobs(
+                    name_on_hosts(scope_of(image), image.meta.name, digest),
+                    digest,
+                    partial(self._read_counted, sources, digest),
+                    layers_at_once=LAYERS_AT_ONCE_MAX,
+                    in_turn=sources.order,
+                    keep_part=True,
+                    unpack=lane is self._at_once and not project_files,
+                )
+            finally:
+                del self._fetched[digest]
+            await self._report()
+            taken_s = trio.current_time() - began_s
+            logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched.size_bytes, taken_s)
+
+    async def _read_counted(self, sources: ImageSources, digest: str, blob: str) -> AsyncGenerator[bytes, None]:
+        async with contextlib.aclosing(sources.read(blob)) as chunks:
+            async for data in chunks:
+                fetched_bytes, size_bytes = self._fetched[digest]
+                self._fetched[digest] = fetched_bytes + len(data), size_bytes
+                yield data

@@ -1,0 +1,1 @@
+"""Measures the load of tasks, for autoscaling, canaries and load balancing."""

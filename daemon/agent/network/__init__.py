@@ -1,0 +1,1 @@
+"""Keeps this host's network, load balancing and DNS up to date."""

@@ -1,0 +1,110 @@
+"""Keeps this host's kernel and DNS as the cluster's state says, and reports at which revision they stand."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from daemon.agent.network.encryption import EncryptionAgent
+from daemon.agent.network.plan import NetworkView
+from daemon.agent.reports import Reports
+from daemon.node.host.view import HostView
+from daemon.node.process.watchdog import watched
+from net.dns.names import PLANNER as DNS
+from net.errors import NetworkError
+from net.firewall.faults import PLANNER as FIREWALL
+from net.network import Network
+from proto import objects_pb2 as objects
+from proto.process.fault_boundary import RetrySchedule
+from proto.process.side_loops import keep_running
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S_MIN = 0.02  # changes that come closer together share a pass
+BACK_OFF_S_MIN = 0.2
+BACK_OFF_S_MAX = 5.0
+LEADER_WAIT_S_MAX = 5.0
+CONDITION = "network"
+
+
+class NetworkAgent:
+    """Applies the newest desired network, one pass at a time."""
+
+    def __init__(
+        self, network: Network, node_id: str, view: HostView, reports: Reports, metadata_service: bool = False
+    ) -> None:
+        self.error = ""
+        self._network = network
+        self._view = view
+        self._reports = reports
+        self._desired = NetworkView(node_id, metadata_service)
+        self._encryption = EncryptionAgent(network, reports)
+        self._retries = RetrySchedule()
+        self._wake = trio.Event()
+        self._running, self._stopped = trio.CancelScope(), trio.Event()
+
+    def changed(self) -> None:
+        """The view has changed in a way that concerns the network."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Applies until cancelled; a kernel that refuses is asked again, and reported."""
+        with self._running:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_running, "WireGuard reports", self._encryption.run)
+                await self._keep_applied()
+        self._stopped.set()
+
+    async def remove(self) -> None:
+        """Removes the network of a host that has left its cluster. It stops first, or it would apply it again."""
+        self._running.cancel()
+        await self._stopped.wait()
+        await self._network.remove()
+
+    async def _keep_applied(self) -> None:
+        await self._wait_for_leader()
+        back_off_s = BACK_OFF_S_MIN
+        while True:
+            self._wake = trio.Event()
+            try:
+                with watched("network"):
+                    await self._apply()
+                back_off_s = BACK_OFF_S_MIN
+                self.error = ""
+            except Exception as error:
+                is_new, self.error = str(error) != self.error, str(error)
+                is_bug = not isinstance(error.__cause__ or error, NetworkError | OSError)
+                logger.error("the network is not as it should be: %s", error, exc_info=is_bug and is_new)
+                with trio.move_on_after(back_off_s):
+                    await self._wake.wait()
+                back_off_s = min(2 * back_off_s, BACK_OFF_S_MAX)
+                continue
+            await trio.sleep(INTERVAL_S_MIN)
+            with trio.move_on_at(self._retries.due_s):
+                await self._wake.wait()
+
+    async def _wait_for_leader(self) -> None:
+        """After a restart the kernel is newer than what was saved: that is put into it only without a leader."""
+        with trio.move_on_after(LEADER_WAIT_S_MAX):
+            while not self._view.complete:
+                await self._wake.wait()
+                self._wake = trio.Event()
+
+    async def _apply(self) -> None:
+        revision = self._view.revision
+        if retry := self._retries.take(started_s := trio.current_time()):
+            self._desired.retry()
+        desired = self._desired.desired(self._view)
+        if desired is None:
+            return
+        unreadable = self._desired.faults(self._view)
+        await self._network.apply(desired, retry)
+        of_firewall, of_names = {**self._network.firewall_faults, **unreadable}, self._network.name_faults
+        self._reports.faults(FIREWALL, of_firewall)
+        self._reports.faults(DNS, of_names)
+        self._retries.passed(started_s, trio.current_time(), has_faults=bool(of_firewall or of_names))
+        self._encryption.note(desired.config.encryption)
+        self._reports.network(revision)
+        lacking = [objects.NodeCondition(kind=CONDITION, message=words) for words in self._network.lacking]
+        self._reports.conditions(CONDITION, lacking)

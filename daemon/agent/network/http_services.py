@@ -1,0 +1,120 @@
+"""The services as this host's proxy and its part of the mesh see them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from daemon.node.host.view import HostView
+from daemon.state.tasks import ended
+from net.model import Mesh
+from net.proxy.model import mesh_port
+from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
+from proto.objects_pb2 import Endpoint, Frontend
+
+
+class HttpServices:
+    """A member of the mesh that is removed stays one, without its routes, until its last task here has ended."""
+
+    def __init__(self) -> None:
+        self.services: list[Frontend] = []  # of the apps that use the proxy
+        self.members: dict[str, list[str]] = {}  # service id -> addresses of its tasks on this host
+        self._current: list[Frontend] = []
+        self._proxies_call_hosts = False
+        self._apps: set[tuple[str, str]] = set()  # (tenant, app) of `_current`
+        self._keys: set[str] = set()  # of its items
+        self._position = self._cluster_version = -1
+        self._endpoints = _EndpointsByService()
+        self._page: tuple[int, list[Endpoint]] = (-1, [])  # and the version of the nodes
+        self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
+
+    def follow(self, view: HostView) -> None:
+        told, self._position = view.told_since(self._position, "frontend"), view.position
+        version, self._cluster_version = self._cluster_version, view.version("cluster")
+        if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
+            every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
+            apps = self._apps = {(each.tenant, each.app) for each in every if _uses_proxy(each)}
+            self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
+            self._keys = {f"frontend/{each.service_id}" for each in self._current}
+            self._proxies_call_hosts = any(
+                route.rate_limit.cluster_wide or each.service_id == WEB_PAGE
+                for each in self._current
+                for route in (*each.http.routes, each.http.mesh.calls)
+            )
+        if not self._current and not self.services:
+            return
+        here: dict[str, list[str]] = {}
+        for task in view.tasks:
+            if task.address and not ended(task):
+                here.setdefault(task.service_id, []).append(task.address)
+        leaving = {each for each in self.members.keys() & here.keys() if view.frontend(each) is None}
+        self.services = self._current + [_unreachable(each) for each in self.services if each.service_id in leaving]
+        meshed = (each.service_id for each in self.services if each.http.HasField("mesh"))
+        self.members = {each: sorted(here[each]) for each in meshed if each in here}
+
+    def _concerns(self, key: str, view: HostView) -> bool:
+        """Whether a frontend that changed was, or is now, of an app that uses the proxy."""
+        if (item := view.item(key)) is None or key in self._keys:
+            return key in self._keys
+        return _uses_proxy(item.frontend) or (item.frontend.tenant, item.frontend.app) in self._apps
+
+    def mesh(self, view: HostView) -> Mesh | None:
+        """For the kernel."""
+        if not self.members:
+            return Mesh() if self._proxies_call_hosts else None
+        endpoints = self.endpoints(view)
+        if self._mesh[0] != (basis := (self.services, self.members, endpoints)):
+            ports = set()
+            for each in filter(mesh_port, self.services):
+                tasks = [one.address for one in endpoints[each.service_id]] + self.members.get(each.service_id, [])
+                ports |= {(address, mesh_port(each)) for address in (each.vip, *tasks) if address}
+            addresses = frozenset(address for each in self.members.values() for address in each)
+            self._mesh = basis, Mesh(addresses, frozenset(ports))
+        return self._mesh[1]
+
+    def endpoints(self, view: HostView) -> dict[str, list[Endpoint]]:
+        """Of `services`, by id. A list is the same object until it changes."""
+        found = self._endpoints.of(view, (each.service_id for each in self.services))
+        if WEB_PAGE in found:
+            if self._page[0] != view.version("node"):
+                self._page = view.version("node"), page_endpoints(view.nodes)
+            found[WEB_PAGE] = self._page[1]
+        return found
+
+
+class _EndpointsByService:
+    def __init__(self) -> None:
+        self._position = -1
+        self._service_of: dict[str, str] = {}  # by the item's key
+        self._items: dict[str, dict[str, Endpoint]] = {}  # by service id, then by key
+        self._lists: dict[str, list[Endpoint]] = {}  # of those that did not change
+
+    def of(self, view: HostView, service_ids: Iterable[str]) -> dict[str, list[Endpoint]]:
+        told, self._position = view.told_since(self._position, "endpoint"), view.position
+        if told is None:
+            self._service_of, self._items, self._lists = {}, {}, {}
+            told = [key for key, _ in view.items_of("endpoint")]
+        for key in told:
+            if (service_id := self._service_of.pop(key, None)) is not None:
+                self._lists.pop(service_id, None)
+                del self._items[service_id][key]
+                if not self._items[service_id]:
+                    del self._items[service_id]
+            if (item := view.item(key)) is not None:
+                service_id = self._service_of[key] = item.endpoint.service_id
+                self._lists.pop(service_id, None)
+                self._items.setdefault(service_id, {})[key] = item.endpoint
+        self._lists = {each: self._lists.get(each) or list(self._items.get(each, {}).values()) for each in service_ids}
+        return dict(self._lists)
+
+
+def _uses_proxy(service: Frontend) -> bool:
+    return service.HasField("http") or service.HasField("export")
+
+
+def _unreachable(service: Frontend) -> Frontend:
+    copy = Frontend()
+    copy.CopyFrom(service)
+    copy.ClearField("vip")
+    copy.ClearField("export")
+    copy.http.ClearField("routes")
+    return copy

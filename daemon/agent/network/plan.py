@@ -1,0 +1,259 @@
+"""From what the host knows of the cluster to what its kernel and resolver should do. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+from operator import is_
+from typing import Any, Generic, TypeVar
+
+from daemon.agent.network.encryption import encryption_of
+from daemon.agent.network.http_services import HttpServices
+from daemon.agent.network.region_calls import RegionCalls
+from daemon.node.host.safe_values import SafeValues
+from daemon.node.host.view import HostView
+from daemon.state.routes import serves_ingress
+from daemon.state.services import called
+from daemon.state.tasks import ended, gone
+from net import model
+from net.firewall.faults import PLANNER
+from net.keyed import Keyed
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostItem
+from proto.process.fault_boundary import FaultBoundary
+from proto.rules.paths import Path, is_stretched, path_between, site_address, zone_of
+
+T = TypeVar("T")
+
+
+class _Many(Generic[T]):
+    """The values of a kind of item that a large cluster has thousands of. Only the items that were told are read."""
+
+    def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
+        self._kind, self._make = kind, make
+        self._made: dict[str, tuple[HostItem, T | None]] = {}  # by the item's key
+        self._values = Keyed(key)
+        self._position = 0
+
+    def of(self, view: HostView) -> Keyed[T]:
+        told = view.told_since(self._position, self._kind)
+        if told is None:
+            told = list(dict(view.items_of(self._kind)) | self._made)
+        changed = {
+            key: None if item is None else (item, self._make(item))
+            for key in told
+            if (item := view.item(key)) is not self._made.get(key, (None,))[0]
+        }
+        removed = [self._made.pop(key)[1] for key in changed if key in self._made]
+        self._made.update((key, made) for key, made in changed.items() if made)
+        put = (made[1] for made in changed.values() if made)
+        self._values = self._values.updated(filter(None, put), filter(None, removed))
+        self._position = view.position
+        return self._values
+
+
+class NetworkView:
+    """Makes the desired network of one host; what did not change stays the same object.
+
+    The network's planners compare by identity first, so that one change among thousands costs little.
+    """
+
+    def __init__(self, node_id: str, metadata_service: bool = False) -> None:
+        """`metadata_service`: whether tasks here reach that of the cloud."""
+        self._node_id = node_id
+        self._metadata_service = metadata_service
+        self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> what was made of what
+        self._tuples: dict[str, tuple[Any, ...]] = {}
+        self._versions: dict[str, int] = {}
+        self._http = HttpServices()
+        self._calls = RegionCalls(node_id, PLANNER)
+        self._values = SafeValues(PLANNER)
+        self._site: str | None = None  # this host's zone, in a stretched cluster
+        self._hosts = self._hosts_from(None)
+        self._of_tasks = FaultBoundary(PLANNER)  # by the key of a task's or endpoint's item
+        self._read_anew()
+
+    def faults(self, view: HostView) -> dict[str, str]:
+        """Returns the errors of the objects that cannot be read."""
+        boundary, kinds = self._values.boundary, ("frontend", "policy", "network")
+        boundary.keep_only({each for each in boundary.faults if any(view.item(f"{kind}/{each}") for kind in kinds)})
+        items = {key: item for key in self._of_tasks.faults if (item := view.item(key)) is not None}
+        self._of_tasks.keep_only(items)
+        of_tasks = {e.task.service_id or e.endpoint.service_id: self._of_tasks.faults[key] for key, e in items.items()}
+        return of_tasks | boundary.faults
+
+    def retry(self) -> None:
+        """Makes the next `desired` try again what has failed."""
+        self._calls.retry()
+        if self._values.boundary.faults or self._of_tasks.faults:
+            self._read_anew()
+
+    def desired(self, view: HostView) -> model.DesiredNetwork | None:
+        """None while the cluster or this host's own node is not known."""
+        clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
+        own = view.node(self._node_id) if clusters and clusters[0].stretched else None
+        if (site := zone_of(own) if own is not None else None) != self._site:
+            self._site, self._hosts = site, self._hosts_from(own)
+        hosts = self._hosts.of(view)
+        local = hosts.get(self._node_id)
+        if not clusters or local is None:
+            return None
+        self._http.follow(view)
+        self._calls.follow(view, self._http.services)
+        return model.DesiredNetwork(
+            config=clusters[0],
+            local=local,
+            hosts=hosts,
+            frontends=self._frontends.of(view),
+            endpoints=self._endpoints.of(view),
+            networks=self._networks.of(view),
+            tasks=self._all(view, "task", self._task),
+            policies=self._all(view, "policy", lambda item: self._values.policy(item.policy)),
+            isolated_tenants=self._all(view, "tenant", lambda item: item.tenant.meta.name),
+            mesh=self._http.mesh(view),
+            regions=self._calls.regions,
+            has_routes=any(each.http.routes for each in self._http.services),
+            floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
+        )
+
+    def _read_anew(self) -> None:
+        values, of_tasks = self._values, self._of_tasks
+        self._made, self._versions = {}, {}
+        self._frontends = _Many[model.Frontend]("frontend", model.FRONTEND_KEY, lambda e: values.frontend(e.frontend))
+        self._networks = _Many[model.NetworkInfo](
+            "network", model.NETWORK_KEY, lambda e: values.network(e.network, called(e.network))
+        )
+        self._endpoints = _Many[model.Endpoint](
+            "endpoint", model.ENDPOINT_KEY, lambda item: of_tasks.run(item.key, _endpoint, item.endpoint)
+        )
+
+    def _task(self, item: HostItem) -> model.LocalTask | None:
+        """One that cannot be read is in no network, and its policies still apply."""
+        task = item.task
+
+        def apart() -> model.LocalTask | None:
+            return model.LocalTask(task.meta.id, task.address, service_id=task.service_id) if task.address else None
+
+        return self._of_tasks.plan(item.key, lambda: _local_task(task), apart)
+
+    @staticmethod
+    def _hosts_from(own: objects.Node | None) -> _Many[model.Host]:
+        """`own`: this host, in a stretched cluster."""
+        return _Many("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
+
+    def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
+        version = view.version(kind)
+        if self._versions.get(kind) == version:
+            return self._tuples.get(kind, ())
+        self._versions[kind] = version
+        made = self._made.setdefault(kind, {})
+        values = []
+        for key, item in view.items_of(kind):
+            known = made.get(key)
+            if known is None or known[0] is not item:
+                fresh = make(item)
+                if known is not None and known[1] == fresh:
+                    fresh = known[1]
+                made[key] = known = (item, fresh)
+            if known[1] is not None:
+                values.append(known[1])
+        if len(made) > view.count(kind):
+            present = {key for key, _ in view.items_of(kind)}
+            for key in made.keys() - present:
+                del made[key]
+        before = self._tuples.get(kind, ())
+        if len(before) != len(values) or not all(map(is_, before, values)):
+            self._tuples[kind] = tuple(values)
+        return self._tuples.get(kind, ())
+
+
+def _local_task(task: objects.Task) -> model.LocalTask | None:
+    if gone(task) or ended(task) or not task.spec.networks:
+        return None
+    return model.LocalTask(
+        task_id=task.meta.id,
+        address=task.address,
+        networks=tuple(task.networks),
+        dns_servers=tuple(task.spec.container.dns_servers),
+        service_id=task.service_id,
+        links=tuple((link.name.lower(), link.service.lower()) for link in task.spec.links),
+        tenant=task.meta.tenant,
+    )
+
+
+def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkConfig:
+    settings = cluster.network
+    return model.NetworkConfig(
+        host_pool=settings.host_pool,
+        vip_pool=settings.vip_pool,
+        vxlan_id=settings.vxlan_id,
+        vxlan_port=settings.vxlan_port,
+        mtu_bytes=settings.mtu_bytes,
+        trusted_cidrs=tuple(settings.trusted_cidrs),
+        dns_domain=settings.dns_domain,
+        encryption=encryption_of(cluster),
+        ipv6_prefix=settings.ipv6_prefix,
+        metadata_service=metadata_service,
+        strict=cluster.strict,
+        stretched=is_stretched(cluster),
+    )
+
+
+def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.Host | None:
+    """None where it has no place in the network, or none that can be read: the others' goes on without it."""
+    address = _readable(node.address)
+    if not node.network.block or not address:
+        return None
+    others = [each for each in map(_readable, node.description.addresses) if each not in ("", address)]
+    far = own is not None and path_between(own, node, True) is not Path.DIRECT
+    if far:  # its private addresses may be those of other machines here
+        address, others = site_address(node), []
+    elif own is not None and node.meta.id == own.meta.id:
+        others.append(site_address(node))
+    metrics = node.description.metrics_port
+    return model.Host(
+        node_id=node.meta.id,
+        name=node.meta.name,
+        address=address,
+        block=node.network.block,
+        tunnel_address=node.network.tunnel_address,
+        tunnel_mac=node.network.tunnel_mac,
+        ordinal=node.network.ordinal,
+        zone=node.meta.labels.get("zone", ""),
+        keys=tuple((key.epoch, key.public_key) for key in node.network.keys),
+        other_addresses=tuple(others),
+        daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
+        partial=partial,
+        far=far,
+        public_address=_readable(node.public_address),
+        serves_routes=serves_ingress(node),
+        open_metrics_port=metrics.number if metrics.open_to_tasks else 0,
+    )
+
+
+def _closed_metrics_port(node: objects.Node) -> int:
+    port = node.description.metrics_port
+    return 0 if port.open_to_tasks else port.number
+
+
+def _readable(address: str) -> str:
+    """As the kernel writes it; empty where it is none."""
+    try:
+        return str(ipaddress.ip_address(address))
+    except ValueError:
+        return ""
+
+
+def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
+    return model.Endpoint(
+        task_id=endpoint.task_id,
+        task_name=endpoint.task_name,
+        service_id=endpoint.service_id,
+        node_id=endpoint.node_id,
+        address=endpoint.address,
+        ready=endpoint.ready,
+        networks=tuple(endpoint.networks),
+        weight=endpoint.weight or 1,
+        zone=endpoint.zone,
+        hostname=endpoint.hostname,
+    )

@@ -1,0 +1,125 @@
+"""What this host has to do with other regions: who here may call what there, and what its gateway offers. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from daemon.node.host.network_values import import_value
+from daemon.node.host.reachability import Reach
+from daemon.node.host.view import HostView
+from daemon.state.routes import serves_ingress
+from daemon.state.tasks import ended
+from net import model
+from net.firewall.policy import matches
+from net.proxy.model import Crossing, Fallbacks, Offer, Remote, mesh_port
+from net.regions import admitted, may_call
+from proto.exports_pb2 import PeerRegion
+from proto.objects_pb2 import Frontend
+from proto.process.fault_boundary import RoundFaultBoundary
+
+_KINDS = ("region", "import", "policy", "network", "tenant")
+
+
+class RegionCalls:
+    """Its values stay the same objects until something that they depend on changes."""
+
+    def __init__(self, node_id: str, planner: str) -> None:
+        self.boundary = RoundFaultBoundary(planner)  # a service with a fault neither calls other regions nor is called
+        self.regions: model.Regions | None = None
+        self.crossings: list[Crossing] = []
+        self.fallbacks: Fallbacks = {}
+        self.offers: list[Offer] = []
+        self._node_id = node_id
+        self._basis: object = None
+        self._remotes: tuple[object, list[tuple[PeerRegion, model.Import]]] = (None, [])  # the nearest first
+        self._reach = Reach(planner)
+
+    def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
+        """`services`: among them all that are exported."""
+        exported = [each for each in services if each.HasField("export")]
+        node, cluster = view.node(self._node_id), view.cluster
+        if node is None or cluster is None or not (exported or view.count("import")):
+            self.regions, self.crossings, self.fallbacks, self.offers, self._basis = None, [], {}, [], None
+            self.boundary.reset()
+            return
+        here: dict[str, list[str]] = {}
+        for task in view.tasks:
+            if task.address and not ended(task):
+                here.setdefault(task.service_id, []).append(task.address)
+        # A service that is being removed goes on calling until its tasks here have ended.
+        before = {each.caller.service_id: each.caller for each in self.crossings}
+        found = ((view.frontend(key) or before.get(key), tuple(sorted(here[key]))) for key in sorted(here))
+        callers = [(service, addresses) for service, addresses in found if service is not None]
+        basis = (exported, callers, serves_ingress(node), cluster.region, *map(view.version, _KINDS))
+        if basis == self._basis:
+            return
+        self._basis = basis
+        self._reach.follow(view)
+        self._follow_peers(view)
+        self.crossings, self.fallbacks, self.offers = [], {}, []
+        for caller, addresses in callers:
+            self.boundary.run(caller.service_id, self._add_calls, caller, addresses, exported)
+        peers = sorted((item.region for _, item in view.items_of("region")), key=lambda each: each.name)
+        for target in exported if serves_ingress(node) else ():
+            self.boundary.run(target.service_id, self._add_export, target, peers)
+        self.boundary.end_round()
+        triples = frozenset((source, each.vip, each.port) for each in self.crossings for source in each.sources)
+        regions = model.Regions(cluster.region, tuple(each for _, each in self._remotes[1]), triples)
+        self.regions = self.regions if regions == self.regions else regions
+
+    def retry(self) -> None:
+        """Makes the next `follow` try again what has failed."""
+        self._basis = None
+        self._reach.retry()
+
+    def _follow_peers(self, view: HostView) -> None:
+        if self._remotes[0] != (versions := (view.version("region"), view.version("import"))):
+            peers = {item.region.name: item.region for _, item in view.items_of("region")}
+            imports = (import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda e: e[0]))
+            found = [(peers[each.region], each) for each in imports if each.region in peers]
+            self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
+
+    def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
+        source, reach = self._reach.values.frontend(caller), self._reach
+        allowed = [
+            Remote(peer, target, port.number)
+            for peer, target in self._remotes[1]
+            for port in target.ports
+            if may_call(reach.policies, reach.networks, source, target, port.number)
+        ]
+        self.crossings += [Crossing(caller, addresses, e.target.vip, e.port, e) for e in allowed if e.target.vip]
+        for target in (each for each in exported if each.export.failover and each.vip):
+            for port in (each for each in target.export.ports if reach.allows(caller, target, each)):
+                found = [each for each in allowed if _stands_in(each, target, port)]
+                self.fallbacks[caller.service_id, target.service_id, port] = found
+                if port != mesh_port(target):  # the mesh has those calls already
+                    self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
+
+    def _for_routes(self, target: Frontend, port: int) -> list[Remote]:
+        """Routes call under the name of their service, but are not its tasks: its egress policies do not apply."""
+        source = self._reach.values.frontend(target)
+        return [
+            remote
+            for peer, each in self._remotes[1]
+            if _stands_in(remote := Remote(peer, each, port), target, port)
+            and any(matches(one, source) for offered in each.ports if offered.number == port for one in offered.callers)
+        ]
+
+    def _add_export(self, target: Frontend, peers: Sequence[PeerRegion]) -> None:
+        value = self._reach.values.frontend(target)
+        for peer, port in ((peer, port) for peer in peers for port in target.export.ports):
+            if callers := admitted(self._reach.policies, self._reach.networks, value, peer.name, port):
+                self.offers.append(Offer(target, port, peer, callers))
+        for port in target.export.ports if target.export.failover else ():
+            self.fallbacks["", target.service_id, port] = self._for_routes(target, port)
+
+
+def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
+    """One that was never measured comes last."""
+    return not peer.round_trip_ms, peer.round_trip_ms, peer.name
+
+
+def _stands_in(remote: Remote, target: Frontend, port: int) -> bool:
+    other, regions = remote.target, target.export.regions
+    same = (other.tenant, other.app, other.service, remote.port) == (target.tenant, target.app, target.service, port)
+    return same and (not regions or other.region in regions)

@@ -1,0 +1,94 @@
+"""Files of a project on the host of a task: fetched, unpacked for the container's user, and removed when no task here
+mounts them any more."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+
+from daemon.agent.images.agent import ImageAgent
+from daemon.node.host.view import HostView
+from daemon.state.images import shipped_digests
+from proto import objects_pb2 as objects
+from runtime.runtime import Runtime
+from storage.project_files import CHANGED_TOLD_MAX, Owner, ProjectFiles, changed_names
+from storage.volumes import LocalVolumes
+
+logger = logging.getLogger(__name__)
+
+
+class ShippedAgent:
+    def __init__(
+        self, runtime: Runtime, images: ImageAgent, volumes: LocalVolumes, view: HostView, state_folder: Path
+    ) -> None:
+        self._runtime = runtime
+        self._images = images
+        self._volumes = volumes
+        self._view = view
+        self._files = ProjectFiles(state_folder / "project-files")
+        self._incoming = state_folder / "incoming"
+        self._ended: set[str] = set()
+        self._unpacking = trio.Lock()  # tasks with the same files often come together
+
+    async def prepare(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, Path]:
+        """Digest -> where the files are, for all that the task mounts. Raises TaskFailure, RuntimeFailure,
+        StorageFailure, OSError."""
+        found: dict[str, Path] = {}
+        sources = {mount.shipped.digest: mount.shipped.source for mount in task.spec.container.mounts}
+        for digest in dict.fromkeys(shipped_digests(task.spec.container)):
+            owner = await self._owner(task)
+            found[digest] = self._files.path(digest, owner)
+            if found[digest].is_dir():
+                continue
+            image = await self._images.hold(digest, sources[digest], progress)
+            async with self._unpacking:
+                await self._unpack(digest, owner, image.meta.created_unix_ms)
+        return found
+
+    async def _owner(self, task: objects.Task) -> Owner:
+        user = await self._runtime.user_of(task.image_digest, task.spec.container)
+        return Owner(user.uid, user.gid)
+
+    async def _unpack(self, digest: str, owner: Owner, unix_ms: int) -> None:
+        layer = (await self._runtime.images.blobs(digest))[-1]
+        await trio.to_thread.run_sync(lambda: self._incoming.mkdir(mode=0o700, parents=True, exist_ok=True))
+        with tempfile.TemporaryFile(dir=self._incoming) as file:
+            async with contextlib.aclosing(self._runtime.images.read_blob(layer)) as chunks:
+                async for data in chunks:
+                    await trio.to_thread.run_sync(file.write, data)
+            file.seek(0)
+            await trio.to_thread.run_sync(self._files.unpack, digest, owner, file, unix_ms)
+
+    async def changed(self, task: objects.Task) -> str:
+        """What the task has changed of files that are not kept, in words; empty where it is nothing."""
+        parts = []
+        for shipped, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
+            try:
+                files = self._files.path(shipped.digest, await self._owner(task))
+                names = await trio.to_thread.run_sync(changed_names, files, copy)
+            except Exception as error:  # it may have ended before they were there
+                logger.debug(
+                    "task %s: what it has changed of %s is not known: %s", task.meta.name, shipped.source, error
+                )
+                continue
+            if names:
+                more = f" and {len(names) - CHANGED_TOLD_MAX} more" if len(names) > CHANGED_TOLD_MAX else ""
+                said = "" if shipped.file else f" ({', '.join(names[:CHANGED_TOLD_MAX])}{more})"
+                parts.append(f"{shipped.source}{said}")
+        return f"its changes to {' and '.join(parts)} are not kept" if parts else ""
+
+    async def clean_up(self, ended: objects.Task) -> None:
+        """Removes files that no task here mounts any more, once a leader has said which tasks there are."""
+        if not self._view.complete:
+            return
+        tasks = {task.meta.id: task.spec.container for task in self._view.tasks}
+        self._ended = {ended.meta.id, *self._ended} & tasks.keys()  # the view has them until the leader forgets them
+        mounting = (tasks[task_id] for task_id in tasks.keys() - self._ended)
+        needed = {digest for container in mounting for digest in shipped_digests(container)}
+        async with self._unpacking:
+            await trio.to_thread.run_sync(self._files.keep_only, needed)

@@ -1,0 +1,138 @@
+"""Gives tasks their secrets and configs: asked of a voter when the task starts, written to where its container finds
+them, and gone with it. What is secret is only in this host's memory; a kept task also has an encrypted copy on disk."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+import grpc
+import trio
+
+from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.agent.session.connection import Leader
+from daemon.agent.task_failure import TaskFailure
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.view import HostView
+from daemon.node.rpc.peers import Peers
+from daemon.state.files import words_of
+from proto import objects_pb2 as objects
+from proto.host_pb2 import FileContent, ReadTaskFilesReply, ReadTaskFilesRequest
+from proto.process.grpc_trio import call
+from runtime.model import BindMount
+from spec.zones import is_kept
+from storage.memory_files import MemoryFiles, write_file
+
+FETCH_S_MAX = 20.0
+ASK_S_MAX = 3.0
+RETRY_S = 0.2
+MODE_USUAL = 0o444
+# What another voter, or the same one a moment later, will not answer otherwise.
+FINAL = (grpc.StatusCode.NOT_FOUND,)
+
+# What this host knows by itself, by task id. Raises Refused.
+OwnContents = Callable[[str], ReadTaskFilesReply]
+
+
+class FileAgent:
+    """`own` on hosts with a part in consensus; `voters`: whom to ask."""
+
+    def __init__(
+        self,
+        memory: MemoryFiles,
+        view: HostView,
+        peers: Peers,
+        voters: Callable[[], Sequence[Leader]],
+        own: OwnContents | None,
+        copies: SealedCopies | None = None,
+    ) -> None:
+        self._memory = memory
+        self._view = view
+        self._peers = peers
+        self._voters = voters
+        self._own = own
+        self._copies = copies
+
+    async def prepare(self, task: objects.Task, folder: Path) -> tuple[BindMount, ...]:
+        """The mounts of a task's files. Configs are written below `folder`. Raises TaskFailure, StorageFailure,
+        OSError."""
+        wanted = task.spec.container.files
+        if not wanted:
+            return ()
+        contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
+        self._sweep()
+        mounts = []
+        for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
+            name, mode = f"file-{number}", mount.mode or MODE_USUAL
+            if mount.kind == objects.FILE_KIND_SECRET:
+                path = self._memory.write(task.meta.id, name, content, mount.uid, mount.gid, mode)
+            else:
+                path = write_file(folder / name, content, mount.uid, mount.gid, mode)
+            mounts.append(BindMount(path, mount.target, read_only=True))
+        return tuple(mounts)
+
+    def remove(self, task_id: str) -> None:
+        """Safe to repeat."""
+        self._memory.remove(task_id)
+        if self._copies is not None:
+            self._copies.remove(task_id)
+
+    def _sweep(self) -> None:
+        """What a daemon left that ended between writing and the task's end, and did not hear of it again."""
+        if self._view.complete:
+            owners = self._memory.owners().union(self._copies.names() if self._copies is not None else ())
+            for task_id in owners - {task.meta.id for task in self._view.tasks}:
+                if "." not in task_id:  # else a copy that is being written
+                    self.remove(task_id)
+
+    async def _kept_contents(self, task: objects.Task) -> list[bytes]:
+        """The files of a task never change, so its copy is as good as a voter's answer."""
+        if self._copies is None:
+            return await self._contents(task)
+        if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:
+            return [file.content for file in ReadTaskFilesReply.FromString(saved).files]
+        contents = await self._contents(task)
+        copy = ReadTaskFilesReply(files=[FileContent(content=each) for each in contents])
+        await trio.to_thread.run_sync(self._copies.write, task.meta.id, copy.SerializeToString())
+        return contents
+
+    async def _contents(self, task: objects.Task) -> list[bytes]:
+        problem = "no voter is known"
+        with trio.move_on_after(FETCH_S_MAX):
+            while True:
+                for ask in [self._ask_self, *(self._asker(voter) for voter in self._voters())]:
+                    try:
+                        return _in_order(task, await ask(task.meta.id))
+                    except Refused as refused:
+                        if refused.kind is Kind.NOT_FOUND:
+                            raise TaskFailure(refused.message) from refused
+                        problem = refused.message or problem
+                await trio.sleep(RETRY_S)
+        raise TaskFailure(f"{words_of(task.spec.container.files[0])} is not available: {problem}")
+
+    async def _ask_self(self, task_id: str) -> ReadTaskFilesReply:
+        if self._own is None:
+            raise Refused("", Kind.UNAVAILABLE)
+        return self._own(task_id)
+
+    def _asker(self, voter: Leader) -> Callable[[str], Awaitable[ReadTaskFilesReply]]:
+        async def ask(task_id: str) -> ReadTaskFilesReply:
+            stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
+            try:
+                reply: ReadTaskFilesReply = await call(
+                    stub.ReadTaskFiles(ReadTaskFilesRequest(task_id=task_id), timeout=ASK_S_MAX)  # type: ignore[arg-type]
+                )
+            except grpc.aio.AioRpcError as error:
+                kind = Kind.NOT_FOUND if error.code() in FINAL else Kind.UNAVAILABLE
+                raise Refused(error.details() or error.code().name, kind) from error
+            return reply
+
+        return ask
+
+
+def _in_order(task: objects.Task, reply: ReadTaskFilesReply) -> list[bytes]:
+    found = {file.file_id: file.content for file in reply.files}
+    try:
+        return [found[mount.file_id] for mount in task.spec.container.files]
+    except KeyError:
+        raise Refused("a voter told other files than the task has", Kind.UNAVAILABLE) from None

@@ -1,0 +1,93 @@
+"""What carries a host's session: gRPC and datagrams to another host, or plain calls where the host leads itself."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol
+
+import grpc
+import trio
+
+from daemon.node.errors import Refused
+from daemon.node.rpc.service import Receive, Send
+from net.probes.socket import ProbeSocket
+from proto.host_pb2 import HostInstruction, HostReport
+from proto.process.grpc_trio import call
+
+logger = logging.getLogger(__name__)
+
+BROKEN = (grpc.aio.AioRpcError, grpc.aio.UsageError, ConnectionAbortedError, Refused)
+
+
+class Line(Protocol):
+    """Of one session. `read` and `write` raise one of BROKEN."""
+
+    async def run(self) -> None:
+        """For as long as the session lasts; cancel it to end the session."""
+
+    async def read(self) -> HostInstruction | None:
+        """None where the leader has ended the session."""
+
+    async def write(self, report: HostReport) -> None: ...
+
+    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+        """The leader's answer (daemon/node/rpc/heartbeats.py); None where none came in time."""
+
+
+class RemoteLine:
+    """`stream`: a call of Host.Session."""
+
+    def __init__(self, stream: Any, datagrams: ProbeSocket, address: str) -> None:
+        self._stream, self._datagrams, self._address = stream, datagrams, address
+
+    async def run(self) -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._stream.cancel()
+
+    async def read(self) -> HostInstruction | None:
+        instruction = await call(self._stream.read())
+        return instruction if isinstance(instruction, HostInstruction) else None
+
+    async def write(self, report: HostReport) -> None:
+        await call(self._stream.write(report))
+
+    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+        return await self._datagrams.tell(self._address, data, seconds_max)
+
+
+class OwnLine:
+    """`serve` and `answer`: the leader's end of the session and of its pulses."""
+
+    def __init__(
+        self, serve: Callable[[Receive, Send], Awaitable[None]], answer: Callable[[bytes], bytes | None]
+    ) -> None:
+        self._serve, self._answer = serve, answer
+        self._reports_in, self._reports_out = trio.open_memory_channel[HostReport](1)
+        self._instructions_in, self._instructions_out = trio.open_memory_channel[HostInstruction](1)
+        self._refusal: Refused | None = None
+
+    async def run(self) -> None:
+        with self._instructions_in:
+            try:
+                await self._serve(self._reports_out.receive, self._instructions_in.send)
+            except Refused as refusal:
+                self._refusal = refusal
+            except Exception:
+                logger.exception("this leader's session with its own host failed")
+
+    async def read(self) -> HostInstruction | None:
+        with contextlib.suppress(trio.EndOfChannel):
+            return await self._instructions_out.receive()
+        if self._refusal is not None:
+            raise self._refusal
+        return None
+
+    async def write(self, report: HostReport) -> None:
+        await self._reports_in.send(report)
+
+    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+        return self._answer(data)

@@ -1,0 +1,1 @@
+"""Runs the tasks of this host, from assignment to removal."""

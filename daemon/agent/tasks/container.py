@@ -1,0 +1,470 @@
+"""Starts, watches, stops and removes the container of a task: image, volumes, network and files around it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import posixpath
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+
+import trio
+
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.project_files import ShippedAgent
+from daemon.agent.secrets import FileAgent
+from daemon.agent.task_failure import TaskFailure
+from daemon.agent.tasks import etc_files
+from daemon.agent.tasks.attachments import GONE, Attachments
+from daemon.agent.tasks.etc_files import TaskFolders
+from daemon.agent.tasks.hooks import TaskHooks
+from daemon.agent.tasks.init_tasks import InitTasks
+from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
+from daemon.agent.tasks.permissions import HostGuard
+from daemon.agent.tasks.probes import TaskProbes
+from daemon.agent.tasks.restore_gate import DumpGate
+from daemon.agent.tasks.runner import Readiness
+from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
+from daemon.agent.tasks.templates import filled
+from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
+from daemon.node.host.view import HostView
+from daemon.state.tasks import gone
+from net.addresses import GATEWAY_ADDRESS
+from net.errors import NetworkError
+from net.network import Network
+from proto import objects_pb2 as objects
+from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
+from runtime.health.healthcheck import Check, HealthReport, effective, run_healthcheck
+from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
+from runtime.health.probes import Way
+from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
+from runtime.oci import build as oci_spec
+from runtime.runtime import Runtime
+from spec.volumes.space import what_is_full
+from storage import mount_plan
+from storage.errors import StorageFailure, VolumeFull
+from storage.population import populate
+from storage.volumes import LocalVolumes, PreparedMount
+
+logger = logging.getLogger(__name__)
+
+STOP_GRACE_MS_DEFAULT = 10_000
+AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
+HOST_GATEWAY = "host-gateway"  # in extra_hosts: the host, whichever runs the task
+LISTEN_POLL_S_MIN = 0.02
+LISTEN_POLL_S_MAX = 0.5
+IDLE_POLL_S = 0.1
+ADMISSION_S_USUAL = 1.0
+LINGER_S = 1.2  # a first packet that got lost on its way here comes again after one second (RFC 6298)
+LINGER_ALONE_S = 0.3  # where nobody else serves, what is lost is lost
+SHIMS_MAX = 4  # of one service on a host
+LABEL_TASK = "fairway.task"
+LABEL_SERVICE = "fairway.service"
+LABEL_APP = "fairway.app"
+LABEL_TENANT = "fairway.tenant"
+
+
+class ContainerHost:
+    """The real `TaskHost` (runner.py) of this machine."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        network: Network,
+        volumes: LocalVolumes,
+        images: ImageAgent,
+        secrets: FileAgent,
+        shipped: ShippedAgent,
+        view: HostView,
+        folders: TaskFolders,
+        withdrawn: Callable[[str], bool],
+        changed: Callable[[], trio.Event],
+        attachments: Attachments,
+        guard: HostGuard,
+        routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
+        open_volume: OpenVolume,
+        fence_kill: Callable[[str], FenceKill | None],
+        dump_gate: DumpGate,
+    ) -> None:
+        self._dump_gate = dump_gate
+        self._runtime = runtime
+        self._network = network
+        self._volumes = volumes
+        self._images = images
+        self._secrets = secrets
+        self._shipped = shipped
+        self._view = view
+        self._folders = folders
+        self._notes = TaskNotes(folders.notes)
+        self._attachments = attachments
+        self._guard = guard
+        self._routes_ready = routes_ready
+        self._open_volume = open_volume
+        self.fence_kill = fence_kill
+        self._hooks = TaskHooks(runtime, folders.notes)
+        self._init_tasks = InitTasks(runtime, images, view)
+        self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
+        self._probe_seats = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
+        self.withdrawn = withdrawn
+        self.changed = changed
+
+    async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        """See TaskHost."""
+        try:
+            try:
+                return await self._try_start(task, progress)
+            except (NotFound, AlreadyExists):
+                # The image has gone since it was looked for, or an earlier try left something half made.
+                self._images.doubt(task.image_digest)
+                await self._runtime.delete(task.meta.id)
+                return await self._try_start(task, progress)
+        except (RuntimeFailure, NetworkError, StorageFailure, OSError, TaskFailure) as error:
+            exit_code = error.exit_code if isinstance(error, CannotStart) else 0
+            self._attachments.failed(task.meta.id, str(error), exit_code)
+            raise TaskFailure(str(error), exit_code) from error
+
+    async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        task = filled(task, self._view)
+        self._notes.note_making(task.meta.id)
+        await self._images.ensure(task.image_digest, task.spec.container.image, progress)
+        await wait_for_owner(task, self._view, self._runtime, progress)
+        await self._routes_ready(task, progress)
+        shipped, opened = await self._shipped.prepare(task, progress), await self._open_volumes(task, progress)
+        progress("setting up its network and mounts")
+        request = with_volumes(await self._request(task, shipped, opened), opened)
+        if task.spec.container.init_tasks:
+            with self._runtime.log_held(task.meta.id):
+                with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
+                    await self._admitted(task)
+                await self._init_tasks.run(task, request, progress)
+                await self._create(request, progress)
+        else:
+            await self._create(request, progress)
+            with trio.move_on_after(ADMISSION_S_USUAL):  # the endpoints that it needs may have come with the task
+                await self._admitted(task)
+        if task.spec.container.attached:
+            progress("waits for its client to attach")
+            await self._attachments.wait_attached(task.meta.id)
+        self._notes.note_starting(task.meta.id)
+        progress("starting the container")
+        return await self._runtime.start(task.meta.id)
+
+    async def _create(self, request: ContainerRequest, progress: Callable[[str], None]) -> None:
+        progress("creating the container")
+        await self._runtime.create(request)
+
+    async def _request(
+        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+    ) -> ContainerRequest:
+        spec = task.spec.container
+        self._guard.check(task)
+        namespace = None
+        if task.spec.networks:
+            async with network_maker(task, self._runtime) as make:
+                namespace = await self._network.create_task_network(task.meta.id, task.address, make)
+        owner = network_owner(task, self._view)
+        around = spec if owner is task else filled(owner, self._view).spec.container  # names go with the network
+        hostname = host_name(around, owner.meta.id)
+        names, gateway = "", LOOPBACK
+        if owner.spec.networks:
+            gateway = GATEWAY_ADDRESS
+            names = self._network.resolv_conf(
+                task.app, around.dns_search, around.dns_options, own_servers=bool(around.dns_servers)
+            )
+        extra_hosts = [*around.extra_hosts, *(spec.extra_hosts if owner is not task else ())]
+        files = etc_files.write(
+            self._folders.files / task.meta.id,
+            names or resolv_conf(around),
+            hostname,
+            owner.address if owner.spec.networks else SELF,
+            [(each.name, gateway if each.address == HOST_GATEWAY else each.address) for each in extra_hosts],
+            around.domainname,
+        )
+        return ContainerRequest(
+            id=task.meta.id,
+            image_digest=task.image_digest,
+            spec=self._guard.container_spec(task),
+            resources=task.spec.resources,
+            labels={
+                LABEL_TASK: task.meta.name,
+                LABEL_SERVICE: task.service,
+                LABEL_APP: task.app,
+                LABEL_TENANT: task.meta.tenant,
+            },
+            hostname=hostname,
+            network_namespace=namespace,
+            mounts=await self._mounts(task, shipped, opened),
+            files=(*files, *await self._secrets.prepare(task, self._folders.files / task.meta.id)),
+            allowed_devices=self._guard.devices(task),
+            configured_devices=task.permission_scope == objects.PERMISSION_SCOPE_ALL,
+            cdi_devices=tuple(f"{device.kind}={device.name}" for device in task.devices),
+            shim_group=shim_group(task),
+            environment={},
+            joined=joined_by(task),
+            confined=self._guard.confined(task),
+            own_log_receiver=self._guard.own_log_receiver(task),
+            closed_to_logs=self._guard.closed_to_logs(task),
+            tenant=task.meta.tenant,
+            isolated=self._guard.is_isolated(task),
+        )
+
+    async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
+        """The named ones. It waits for those whose data are missing."""
+        opened = {}
+        for name, volume_id in volume_ids(task, self._view).items():
+            if (volume := self._view.volume(volume_id)) is None:
+                raise TaskFailure(f"volume {name} is not on this host")
+            progress(f"opening volume {name}")
+            opened[name] = await self._open_volume(task.meta.id, volume, progress)
+        return opened
+
+    async def _mounts(
+        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+    ) -> tuple[BindMount | TmpfsMount, ...]:
+        """Volumes made ready; Docker's rule: a fresh volume begins with what the image has there. `shipped`: digest ->
+        where the project's files are."""
+        config = await self._runtime.images.config(task.image_digest)
+        needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
+        if not needs:
+            return ()
+        devices = {name for name, each in opened.items() if each.is_device}
+        needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
+        paths = {name: each.path for name, each in opened.items()}
+        if any(isinstance(need, mount_plan.VolumeNeed) and not need.name for need in needs):
+            self._keep_data.add(task.meta.id)
+        allowed = self._guard.mounts(task)
+        subpaths = self._mounted_subpaths() if shipped else {}
+        try:
+            prepared = await self._volumes.prepare(
+                task.meta.id,
+                task.app,
+                needs,
+                volume_ids(task, self._view),
+                allowed,
+                shipped,
+                task.inherits,
+                paths,
+                subpaths,
+            )
+            if fresh := [mount for mount in prepared if mount.wants_image_content]:
+                await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
+        except VolumeFull as error:
+            for name, each in opened.items():
+                if each.path == error.path:
+                    raise TaskFailure(f"volume {name}: its files do not fit; {what_is_full(each.volume)}") from error
+            raise
+        for each in opened.values():
+            await trio.to_thread.run_sync(each.set_owner)
+        return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
+
+    def _mounted_subpaths(self) -> dict[str, set[str]]:
+        """By volume id: the parts that tasks of this host mount, or are about to."""
+        found: dict[str, set[str]] = {}
+        for task in self._view.tasks:
+            parts = [mount for mount in task.spec.container.mounts if mount.subpath]
+            ids = volume_ids(task, self._view) if parts and not gone(task) else {}
+            for mount in parts:
+                if mount.source in ids:
+                    found.setdefault(ids[mount.source], set()).add(posixpath.normpath(mount.subpath))
+        return found
+
+    def keeps_data(self, task: objects.Task) -> bool:
+        """See TaskHost."""
+        return task.meta.id in self._keep_data
+
+    async def wait_ready(
+        self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
+        """See TaskHost."""
+        await self._dump_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
+
+    async def _wait_ready(
+        self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
+        if task.spec.container.attached:
+            await self._attachments.wait_gone(task.meta.id)
+            if task.spec.container.tty:  # as of a terminal that is closed
+                with contextlib.suppress(RuntimeFailure):
+                    await self._runtime.signal(task.meta.id, "HUP")
+            report(Readiness(False, message=GONE))
+            return
+        if task.spec.container.post_start and not known.ready:
+            report(Readiness(False, message="running; its post_start hooks have not ended yet"))
+            if problem := await self._hooks.post_start(task):
+                report(Readiness(False, message=problem))
+                return
+        config = await self._runtime.images.config(task.image_digest)
+        own = task.spec.container.healthcheck if task.spec.container.HasField("healthcheck") else None
+        check = effective(own, config.healthcheck)
+        if task.spec.container.HasField("probes"):
+            await self._watch_probes(task, pid, check, known, report)
+            return
+        if not known.ready:
+            await self._wait_listening(task, pid, report)
+            await self._wait_admitted(task, report)
+        if check is not None:
+            await self._wait_unhealthy(task.meta.id, check, known, report)
+            return
+        report(Readiness(ready=True))
+        await trio.sleep_forever()
+
+    async def _watch_probes(
+        self, task: objects.Task, pid: int, check: Check | None, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
+        async def connect(port: int) -> trio.abc.Stream:
+            try:
+                return await self._network.inside.connect(pid, address_within(task), port)
+            except NetworkError as error:
+                raise OSError(f"the task's network is not there: {error}") from error
+
+        async def execute(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
+            return await self._runtime.run_check(task.meta.id, command, timeout_ms)
+
+        async def reachable(tell: Callable[[Readiness], None]) -> None:
+            await self._wait_listening(task, pid, tell)
+            await self._wait_admitted(task, tell)
+
+        way = Way(address_within(task), connect, execute, self._probe_seats)
+        await TaskProbes(task.spec.container.probes, check, way, known, report).run(reachable)
+
+    async def _wait_unhealthy(
+        self, task_id: str, check: Check, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
+        failed = trio.Event()
+
+        def note(health: HealthReport) -> None:
+            words = f"unhealthy: {health.message}" if health.message else ""
+            if health.health == objects.HEALTH_STARTING:
+                words = words or "running; its health check has not passed yet"
+            report(Readiness(health.health == objects.HEALTH_HEALTHY, health.health, words))
+            if health.health == objects.HEALTH_UNHEALTHY:
+                failed.set()
+
+        async def probe(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
+            return await self._runtime.run_check(task_id, command, timeout_ms)
+
+        async with trio.open_nursery() as nursery:
+            # One that was healthy when the daemon before this one ended stays so until a probe says otherwise.
+            before = objects.HEALTH_HEALTHY if known.ready else objects.HEALTH_STARTING
+            nursery.start_soon(run_healthcheck, check, probe, note, before)
+            await failed.wait()
+            nursery.cancel_scope.cancel()
+
+    async def _wait_listening(self, task: objects.Task, pid: int, report: Callable[[Readiness], None]) -> None:
+        """Until every TCP port that the service declares answers on the task's own address: no request finds it
+        closed."""
+        wanted = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port} - {0}
+        if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
+            return
+        poll_s = LISTEN_POLL_S_MIN
+        with await self._network.inside.sockets(pid) as sockets:
+            reached = sockets.answering if task.spec.networks else sockets.listening
+            while missing := wanted - reached():
+                ports = ", ".join(map(str, sorted(missing)))
+                message = f"running; nothing listens on port {ports} yet"
+                if missing <= sockets.listening():
+                    message = f"running; port {ports} answers on 127.0.0.1 only: have it listen on 0.0.0.0"
+                report(Readiness(False, message=message))
+                await trio.sleep(poll_s)
+                poll_s = min(poll_s * 1.5, LISTEN_POLL_S_MAX)
+
+    async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
+        """Until this host's rules let others reach it: else one that hears of it first would be refused."""
+        with trio.move_on_after(ADMISSION_S_USUAL) as usual:
+            await self._admitted(task)
+        if not usual.cancelled_caught:
+            return
+        report(Readiness(False, message="running; this host's firewall does not let anyone reach it yet"))
+        await self._admitted(task)
+
+    async def _admitted(self, task: objects.Task) -> None:
+        if task.spec.networks:
+            await self._network.admitted(task.meta.id)
+
+    def linger_s(self, task: objects.Task) -> float:
+        """See TaskHost."""
+        if not task.spec.networks:
+            return 0.0
+        return LINGER_S if self._network.serves(task.service_id) else LINGER_ALONE_S
+
+    async def wait_idle(self, task: objects.Task, pid: int) -> None:
+        """See TaskHost."""
+        if not task.spec.networks:
+            return  # the sockets there may be the whole host's
+        with await self._network.inside.sockets(pid) as sockets:
+            while await trio.to_thread.run_sync(sockets.connected):  # noqa: ASYNC110 nothing tells of it
+                await trio.sleep(IDLE_POLL_S)
+
+    async def stop(self, task: objects.Task) -> ObservedContainer | None:
+        """See TaskHost."""
+        spec = task.spec.container
+        grace_ms = spec.stop_grace_ms or STOP_GRACE_MS_DEFAULT
+        left_ms = max(grace_ms - await self._hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
+        try:
+            exit = await self._runtime.stop(task.meta.id, await self._stop_signal(task), left_ms)
+        except NotFound:
+            return None
+        return ended(task.meta.id, exit)
+
+    async def _stop_signal(self, task: objects.Task) -> int | str:
+        """The service's own, else the image's, else SIGTERM."""
+        spec = task.spec.container
+        try:
+            return oci_spec.stop_signal(spec, await self._runtime.images.config(task.image_digest))
+        except RuntimeFailure as error:  # an image that was removed meanwhile must not keep its task
+            logger.warning("task %s: its image does not tell its stop signal: %s", task.meta.name, error)
+            return spec.stop_signal
+
+    async def losses(self, task: objects.Task) -> str:
+        """See TaskHost."""
+        return await self._shipped.changed(task)
+
+    async def reset(self, task: objects.Task) -> None:
+        """See TaskHost."""
+        await self._remove_container(task)
+        self._folders.remove(task.meta.id)
+
+    async def _remove_container(self, task: objects.Task) -> None:
+        await self._runtime.delete(task.meta.id)
+        await self._init_tasks.remove(task)
+        await self._network.delete_task_network(task.meta.id)
+
+    async def clean_up(self, task: objects.Task) -> None:
+        """See TaskHost."""
+        await self._remove_container(task)
+        if task.spec.kind in (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB):
+            await self._volumes.remove_anonymous(task.meta.id)
+        else:
+            await self._volumes.leave_anonymous(task.meta.id)
+        self._keep_data.discard(task.meta.id)
+        self._folders.remove(task.meta.id)
+        self._secrets.remove(task.meta.id)
+        await self._shipped.clean_up(task)
+        self._attachments.forget(task.meta.id)
+
+
+def shim_group(task: objects.Task) -> str:
+    """One shim serves several tasks of a service, which saves a process each; it makes them one after the other, so
+    there are as many as are made at a time. A version with another isolation does not share with the one before."""
+    isolation = task.spec.container.isolation
+    parts = [task.meta.tenant, task.app, task.service, str(task.slot % SHIMS_MAX), isolation.runtime]
+    return ":".join([*parts, "user" if isolation.user_namespace else ""])  # which no name has
+
+
+def _populate(mounts: Sequence[PreparedMount], root: Path) -> None:
+    for mount in mounts:
+        assert mount.source is not None
+        populate(mount.source, root, mount.target)
+
+
+def ended(container_id: str, exit: ContainerExit) -> ObservedContainer:
+    """A container that has ended, as an observation."""
+    return ObservedContainer(
+        container_id,
+        {},
+        "stopped",
+        exit_code=exit.exit_code,
+        out_of_memory=exit.out_of_memory,
+        finished_unix_ms=exit.unix_ms,
+    )

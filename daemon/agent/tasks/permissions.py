@@ -1,0 +1,95 @@
+"""What the tasks of this host may ask of it: by its own configuration and by what operators have allowed."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from pathlib import Path
+
+from daemon.agent.task_failure import TaskFailure
+from daemon.node.host.view import HostView
+from daemon.state.permissions import (
+    ANY_SCOPE,
+    DEVICE,
+    LOG_RECEIVER,
+    MOUNT,
+    Ask,
+    Asker,
+    applies,
+    asks,
+    confines,
+    refused,
+)
+from proto import objects_pb2 as objects
+from proto.rules.addresses import pools_of
+from proto.rules.log_receivers import receiver_of
+from storage.volumes import AllowedPaths
+
+
+class HostGuard:
+    """Asked before each start of a task, whatever the leader has found."""
+
+    def __init__(self, view: HostView, own: objects.HostPermissions) -> None:
+        self._view = view
+        self._own = own
+
+    def check(self, task: objects.Task) -> None:
+        """Raises TaskFailure where the task asks for what it must not have."""
+        permissions = self._permissions()
+        asker = Asker.of(task)
+        lacking = refused(asks(task.spec.container), asker, task.node_id, self._own, permissions)
+        if lacking:
+            words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in lacking)
+            raise TaskFailure(f"this host does not let it {words}")
+
+    def confined(self, task: objects.Task) -> bool:
+        """Whether the task has Fairway's AppArmor profile if it names none."""
+        cluster = self._view.cluster
+        return Asker.of(task).is_strict or (cluster is not None and confines(cluster))
+
+    def is_isolated(self, task: objects.Task) -> bool:
+        """Whether its tenant is. Hosts hear of no other tenants."""
+        return any(item.tenant.meta.name == task.meta.tenant for _, item in self._view.items_of("tenant"))
+
+    def own_log_receiver(self, task: objects.Task) -> bool:
+        """Whether the task's logs are sent even if their receiver turns out to be this host."""
+        ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
+        return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
+
+    def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
+        """The task's; in a rehearsal, its logs stay on this host."""
+        spec, cluster = task.spec.container, self._view.cluster
+        if cluster is None or not cluster.rehearsal:
+            return spec
+        if (receiver := receiver_of(spec.logging)) is not None and receiver.host:
+            spec = deepcopy(spec)
+            spec.logging.driver = objects.Logging.DRIVER_FILES
+            spec.logging.options.clear()
+        return spec
+
+    def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
+        """CIDRs that count as this host for its log receiver: from here, the tasks of all tenants can be reached."""
+        cluster = self._view.cluster
+        return pools_of(cluster.network) if cluster is not None and Asker.of(task).is_strict else ()
+
+    def mounts(self, task: objects.Task) -> AllowedPaths:
+        found = self._paths(task, MOUNT)
+        return AllowedPaths(
+            tuple(path for path, read_only in found if not read_only),
+            tuple(path for path, read_only in found if read_only),
+            configured=task.permission_scope == ANY_SCOPE,
+        )
+
+    def devices(self, task: objects.Task) -> tuple[Path, ...]:
+        return tuple(path for path, _ in self._paths(task, DEVICE))
+
+    def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:
+        asker = Asker.of(task)
+        return [
+            (Path(each.value), each.read_only)
+            for each in self._permissions()
+            if each.kind == kind and applies(each, asker, task.node_id)
+        ]
+
+    def _permissions(self) -> tuple[objects.Permission, ...]:
+        cluster = self._view.cluster
+        return tuple(cluster.permissions) if cluster is not None else ()

@@ -1,0 +1,105 @@
+"""What a restore does to the tasks of a volume: which data they start on, and that no client meets half of them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import trio
+
+from daemon.agent.tasks.runner import Readiness
+from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
+from daemon.node.host.view import HostView
+from daemon.state.backups import is_staging
+from daemon.state.volumes import uses
+from proto.objects_pb2 import DESIRED_STATE_RUNNING, Task, Volume
+
+POLL_S = 0.25
+WAITING = "running; waits until its backup is loaded"
+
+Report = Callable[[Readiness], None]
+
+
+@dataclass
+class Stage:
+    """The new data of a volume, beside its old ones."""
+
+    service_ids: frozenset[str]  # whose tasks start on them; others wait for the end of the restore
+    folder: Path | None = None  # None: all tasks wait
+    task_ids: set[str] = field(default_factory=set)  # that have had the folder
+
+
+class DumpGate:
+    """`held`: ids of the tasks that would be ready. `stages`: by volume id."""
+
+    def __init__(self, view: HostView, open_volume: OpenVolume) -> None:
+        self.held: set[str] = set()
+        self.stages: dict[str, Stage] = {}
+        self._view = view
+        self._open_volume = open_volume
+        self._checks: dict[str, trio.CancelScope] = {}
+
+    async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
+        """Opens a volume for a task: its own data, or those of a staged restore."""
+        opened, told = await self._open_volume(task_id, volume, progress), False
+        while is_staging(self._view.volume(volume.meta.id) or Volume()):
+            stage = self.stages.get(volume.meta.id)
+            if stage is not None and stage.folder is not None and self._is_for(stage, task_id):
+                stage.task_ids.add(task_id)
+                return replace(opened, path=stage.folder)
+            if not told:
+                told = True
+                progress(f"waits until volume {volume.meta.name} is restored")
+            await trio.sleep(POLL_S)
+        return opened
+
+    def _is_for(self, stage: Stage, task_id: str) -> bool:
+        task = next((each for each in self._view.tasks if each.meta.id == task_id), Task())
+        return task.desired == DESIRED_STATE_RUNNING and task.service_id in stage.service_ids
+
+    def end_checks(self, task_id: str) -> None:
+        """Of a held task that is about to load a dump and be replaced. They may fail meanwhile, which would stop it."""
+        if task_id in self._checks:
+            self._checks[task_id].cancel()
+
+    def _is_closed(self, task: Task) -> bool:
+        restored = (each for each in self._view.volumes if each.backup_status.loading or is_staging(each))
+        return any(uses(task, each) for each in restored)
+
+    async def watch(self, task: Task, watch: Callable[[Report], Awaitable[None]], report: Report) -> None:
+        """Runs `watch`, and passes on what it reports."""
+        if not task.spec.container.mounts or not self._is_closed(task):
+            await watch(report)
+            return
+        closed, last, task_id = True, Readiness(False), task.meta.id
+
+        def gated(now: Readiness) -> None:
+            nonlocal last
+            last = now
+            (self.held.add if closed and now.ready else self.held.discard)(task_id)
+            report(replace(now, ready=False, message=WAITING) if closed and now.ready else now)
+
+        async def open_later() -> None:
+            nonlocal closed
+            while self._is_closed(task):  # noqa: ASYNC110 only during a restore
+                await trio.sleep(POLL_S)
+            closed = False
+            if not checks.cancel_called and self._is_wanted(task_id):
+                gated(last)
+
+        checks = self._checks[task_id] = trio.CancelScope()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(open_later)
+                with checks:
+                    await watch(gated)
+                if checks.cancelled_caught:
+                    await trio.sleep_forever()
+                nursery.cancel_scope.cancel()
+        finally:
+            self.held.discard(task_id)
+            del self._checks[task_id]
+
+    def _is_wanted(self, task_id: str) -> bool:
+        return any(each.meta.id == task_id and each.desired == DESIRED_STATE_RUNNING for each in self._view.tasks)

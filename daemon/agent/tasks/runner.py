@@ -1,0 +1,447 @@
+"""Carries one task of this host from assignment to removal: observe, plan (`step_plan`), apply, repeat.
+
+A task that ends has ended, and the leader decides about another; only a kept task is restarted, and only while no
+leader answers. A runner can be started at any point of a task's life, as it is after a restart of the daemon.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+import trio
+
+from daemon.agent.disconnected.restarts import Restarts
+from daemon.agent.task_failure import TaskFailure
+from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
+from daemon.agent.tasks.start_progress import StartProgress
+from daemon.agent.tasks.volumes import FenceKill
+from daemon.state.disk_use import stop_message
+from daemon.state.tasks import Restart
+from proto import objects_pb2 as objects
+from proto.disk_pb2 import DiskStop
+from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
+from spec.zones import is_kept
+
+logger = logging.getLogger(__name__)
+
+NO_HEALTH = objects.HEALTH_NONE
+BACK_OFF_S_MIN = 0.2
+BACK_OFF_S_MAX = 10.0
+LINGER_S_MAX = 3.0  # for clients that are connected still
+MESSAGE_CHARACTERS_MAX = 500
+KILLED = 137  # exit code after SIGKILL
+STOPPED_BY_OPERATOR = "stopped by an operator"
+# Not ready any more by their status, and perhaps not withdrawn yet, when a daemon comes back to them.
+MAY_HAVE_CLIENTS = (objects.TASK_STATE_STOPPING, objects.TASK_STATE_LOST)
+
+
+@dataclass(frozen=True)
+class Readiness:
+    """Whether a running task may get traffic, and what to tell people about it."""
+
+    ready: bool
+    health: objects.Health.ValueType = NO_HEALTH
+    message: str = ""
+
+
+class TaskHost(Protocol):
+    """What a runner needs of its host; `container.py` has the real one."""
+
+    async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        """Makes everything ready and starts the container; its process id. Raises TaskFailure."""
+
+    def keeps_data(self, task: objects.Task) -> bool:
+        """Whether a task that was started here has anonymous volumes."""
+
+    async def wait_ready(
+        self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
+        """Watches readiness, which was `known` last, for as long as it runs and reports every change of it.
+
+        Returns only where a health check has failed for good, or what was to be done once it had started.
+        """
+
+    async def stop(self, task: objects.Task) -> ObservedContainer | None:
+        """Signals the container, waits for its grace period, kills it; what is left when it has ended."""
+
+    async def losses(self, task: objects.Task) -> str:
+        """What a task that has ended leaves and nobody keeps, in words; empty where that is nothing of note."""
+
+    def fence_kill(self, task_id: str, /) -> FenceKill | None:
+        """Why the fence has acted against a task, if it has."""
+
+    async def clean_up(self, task: objects.Task) -> None:
+        """Removes container, network and files; what is not there is fine."""
+
+    async def reset(self, task: objects.Task) -> None:
+        """Removes container and network for another start. Data and secrets stay."""
+
+    def linger_s(self, task: objects.Task) -> float:
+        """For how long a connection that was balanced before the withdrawal may still be on its way to the task."""
+
+    async def wait_idle(self, task: objects.Task, pid: int) -> None:
+        """Returns when no client is connected to the task any more."""
+
+    def withdrawn(self, task_id: str) -> bool:
+        """Whether no balancer of a host that is up sends new connections to the task."""
+
+    def changed(self) -> trio.Event:
+        """Set at the next change of what `withdrawn` says."""
+
+
+class TaskRunner:
+    """One task; `update` and `observe` feed it, `run` does the work until nothing is left."""
+
+    def __init__(
+        self,
+        task: objects.Task,
+        host: TaskHost,
+        reported: Callable[[TaskRunner], None],
+        now_unix_ms: Callable[[], int],
+        withdraw_wait_ms_max: int,
+        restarts: Restarts | None = None,
+    ) -> None:
+        self.task = task
+        self.status = objects.TaskStatus()
+        self.status.CopyFrom(task.status)
+        self.gone = False
+        self.finished = trio.Event()  # set with `gone`
+        self.over = trio.Event()  # set when `status` says how it ended
+        self._desired = task.desired
+        self._host = host
+        self._reported = reported
+        self._now_unix_ms = now_unix_ms
+        self._withdraw_wait_s_max = withdraw_wait_ms_max / 1000
+        self._container = Container.ABSENT
+        self._observed: ObservedContainer | None = None
+        self._cleaned = False
+        self._failing = ""
+        self._ended_by_operator = False
+        self._grace_ms = 0
+        self._restarts = restarts if is_kept(task.spec) else None
+        self._restart: Restart | None = None  # that is due
+        self._attempt = task.attempt
+        self._withdrawn = False
+        # This host's own balancer, for one, may send to it still: what the status says of it is news to it as well.
+        self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
+        self._wake = trio.Event()
+
+    def update(self, task: objects.Task | None) -> None:
+        """What the cluster wants now; None: it no longer knows the task, so it must stop."""
+        desired = objects.DESIRED_STATE_STOPPED if task is None else task.desired
+        if task is not None:
+            self.task = task
+            self._report_if_misjudged()
+        if desired != self._desired:
+            self._desired = desired
+            self._wake.set()
+
+    def _report_if_misjudged(self) -> None:
+        """While this host was away, the cluster may have given the task up, or marked it as not ready."""
+        absence, judged = self.task.absence, self.task.status
+        lost = absence.resumable and not absence.reported.state
+        doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
+        if (lost or doubted) and self._container is Container.RUNNING:
+            self._reported(self)
+
+    @property
+    def serves(self) -> bool:
+        return self.status.ready and self._container is Container.RUNNING
+
+    @property
+    def _may_restart(self) -> bool:
+        """Its state then stays RUNNING until it has ended for good: the leader takes no step backwards."""
+        wanted = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
+        return self._restarts is not None and wanted and not self._stopped_for_disk
+
+    @property
+    def _stopped_for_disk(self) -> bool:
+        return self.status.HasField("disk_stop")
+
+    def stop_for_disk(self, stop: DiskStop) -> None:
+        """The task is to fail for what it has written, however its container ends. It must not have ended yet."""
+        self.status.disk_stop.CopyFrom(stop)
+        self._reported(self)
+        self._wake.set()
+
+    def end_for_operator(self, grace_ms: int) -> bool:
+        """The task is to end, as if by itself; False where it does not run. `grace_ms` 0: as its service says."""
+        if self.status.state != objects.TASK_STATE_RUNNING or self._container is not Container.RUNNING:
+            return False
+        self._ended_by_operator, self._grace_ms = True, grace_ms
+        self._wake.set()
+        return True
+
+    def observe(self, container: ObservedContainer | None) -> None:
+        """What containerd says of the task's container now; None: it has none."""
+        before = self._container
+        self._observed = container
+        self._container = Container.ABSENT if container is None else Container(_state(container))
+        if container is not None:
+            self._cleaned = False
+        if self._container is not before:
+            self._wake.set()
+
+    def observe_listed(self, container: ObservedContainer | None) -> None:
+        """What a listing says, which may be older than a step that is under way: only news of an end count."""
+        if self._container is Container.RUNNING and (container is None or container.state == "stopped"):
+            self.observe(container)
+
+    async def run(self) -> None:
+        """Steps until nothing of the task is left on the host; `gone` is true then."""
+        back_off_s = BACK_OFF_S_MIN
+        while True:
+            self._wake = trio.Event()
+            step = self._next_step()
+            if step is Step.DONE:
+                break
+            try:
+                await self._apply(step)
+                back_off_s = BACK_OFF_S_MIN
+            except Exception as error:
+                logger.warning("task %s: %s: %s", self.task.meta.name, step.value, _innermost(error))
+                if step is Step.START or (step is Step.RESTART and self._restart is None):
+                    self.status.exit_code = error.exit_code if isinstance(error, TaskFailure) else 0
+                    self.status.keeps_data = self._host.keeps_data(self.task)
+                    await self._end_or_restart(objects.TASK_STATE_FAILED, f"{error}", ran=False)
+                    continue
+                with trio.move_on_after(back_off_s):
+                    await self._wake.wait()
+                back_off_s = min(back_off_s * 2, BACK_OFF_S_MAX)
+        self.gone = True
+        if self.status.state not in ENDED:
+            self._end(objects.TASK_STATE_EXITED, "stopped")
+        else:
+            self._reported(self)
+        self.finished.set()
+
+    def _next_step(self) -> Step:
+        observed = Observation(
+            container=self._container,
+            cleaned=self._cleaned,
+            withdrawn=self._withdrawn or not self._was_ready,
+            failing=bool(self._failing) or self._ended_by_operator or self._stopped_for_disk,
+            restarting=self._restart is not None,
+        )
+        return next_step(self._desired, self.status.state, observed)
+
+    async def _apply(self, step: Step) -> None:
+        match step:
+            case Step.START:
+                self._set(objects.TASK_STATE_PREPARING)
+                await self._start()
+            case Step.RESTART:
+                await self._start_again()
+            case Step.WATCH:
+                await self._watch()
+            case Step.AWAIT_WITHDRAWAL:
+                await self._await_withdrawal()
+            case Step.STOP:
+                await self._stop()
+            case Step.RECORD_VANISHED:
+                self.status.end_unseen = True
+                message = "its container is gone: the host went down or lost it"
+                await self._end_or_restart(objects.TASK_STATE_FAILED, message)
+            case Step.RECORD_EXIT:
+                await self._end_or_restart(*self._outcome(await self._host.losses(self.task)))
+            case Step.CLEAN_UP:
+                if self.status.state == objects.TASK_STATE_LOST:
+                    self._note_fence_kill()
+                await self._host.clean_up(self.task)
+                self._container, self._observed, self._cleaned = Container.ABSENT, None, True
+
+    async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
+        if self._restarts is not None and self._may_restart:
+            end = objects.TaskStatus()
+            end.CopyFrom(self.status)
+            end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
+            self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
+            self._progress(message)
+            self._restart = await self._restarts.after(self.task, end, self._attempt)
+            if self._restart is not None:
+                logger.warning("task %s is restarted without a leader: %s", self.task.meta.name, message)
+                self._attempt, self._failing = self._restart.attempt, ""
+                self._progress(self._restart.message)
+                return
+            self.status.end_unseen = end.end_unseen
+        self._end(state, message)
+
+    async def _start_again(self) -> None:
+        assert self._restarts is not None and self._restart is not None
+        await self._host.reset(self.task)
+        self._container, self._observed = Container.ABSENT, None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_unwanted, nursery.cancel_scope)
+            await trio.sleep(max(self._restart.not_before_unix_ms - self._now_unix_ms(), 0) / 1000)
+            await self._restarts.wait_turn(self.task, self._progress)
+            nursery.cancel_scope.cancel()
+        if not self._may_restart:
+            return
+        self._container, self._restart, self._was_ready, self._withdrawn = Container.ABSENT, None, False, False
+        status = self.status
+        status.exit_code, status.out_of_memory, status.health = 0, False, NO_HEALTH
+        status.host_restarts += 1
+        await self._start()
+
+    async def _start(self) -> None:
+        failure: Exception | None = None
+        pid, progress = 0, StartProgress(self._progress)
+        with trio.CancelScope() as scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._cancel_when_unwanted, scope)
+                nursery.start_soon(progress.run)
+                try:
+                    pid = await self._host.start(self.task, progress.note)
+                except Exception as error:  # raised below, outside of the nursery that would wrap it
+                    failure = error
+                nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        if scope.cancelled_caught:
+            self._end(objects.TASK_STATE_EXITED, "stopped before it had started")
+            return
+        if self._container is not Container.STOPPED:  # it may have ended already
+            self._container = Container.RUNNING
+            self._observed = None  # it may describe a half-made container that this one has replaced
+        self.status.started_unix_ms = self._now_unix_ms()
+        self.status.pid = pid
+        self.status.keeps_data = self._host.keeps_data(self.task)
+        self._set(objects.TASK_STATE_RUNNING)
+
+    async def _cancel_when_unwanted(self, scope: trio.CancelScope) -> None:
+        while self._desired == objects.DESIRED_STATE_RUNNING and not self._stopped_for_disk:
+            await self._wake.wait()
+            self._wake = trio.Event()
+        scope.cancel()
+
+    def _progress(self, message: str) -> None:
+        self.status.message = message[:MESSAGE_CHARACTERS_MAX]
+        self._reported(self)
+
+    async def _watch(self) -> None:
+        """Runs the readiness watch until the container ends, is to end, or fails its health check."""
+        if self.status.state != objects.TASK_STATE_RUNNING:
+            self._set(objects.TASK_STATE_RUNNING)
+        self._report_if_misjudged()
+        pid = self._observed.pid if self._observed else self.status.pid
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch_readiness, pid, nursery.cancel_scope)
+            await self._wake.wait()
+            nursery.cancel_scope.cancel()
+
+    async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
+        known = Readiness(self.status.ready, self.status.health, self.status.message)
+        await self._host.wait_ready(self.task, pid, known, self._report_ready)
+        self._failing = self.status.message or "its health check failed"
+        logger.warning("task %s is stopped: %s", self.task.meta.name, self._failing)
+        scope.cancel()
+
+    def _report_ready(self, now: Readiness) -> None:
+        before = Readiness(self.status.ready, self.status.health, self.status.message)
+        self._was_ready = self._was_ready or now.ready
+        if now.ready:
+            self._withdrawn = False
+        if now != before:
+            self.status.ready = now.ready
+            self.status.health = now.health
+            self.status.message = now.message[:MESSAGE_CHARACTERS_MAX]
+            self._reported(self)
+
+    async def _await_withdrawal(self) -> None:
+        if self.status.ready:
+            self.status.ready = False
+            self._note_stopping()
+        with trio.move_on_after(self._withdraw_wait_s_max) as waiting:
+            while not self._host.withdrawn(self.task.meta.id):
+                await self._host.changed().wait()
+        if waiting.cancelled_caught:
+            logger.warning(
+                "task %s is stopped although not every host has confirmed within %.1f s that it sends nothing to it",
+                self.task.meta.name,
+                self._withdraw_wait_s_max,
+            )
+        # Requests that were balanced here a moment ago are answered before the signal.
+        pid = self._observed.pid if self._observed else self.status.pid
+        with trio.move_on_after(LINGER_S_MAX):
+            await trio.sleep(self._host.linger_s(self.task))
+            try:
+                await self._host.wait_idle(self.task, pid)
+            except Exception as error:  # its process may have ended meanwhile
+                logger.debug("who is connected to task %s is not known: %s", self.task.meta.name, error)
+        self._withdrawn = True
+
+    def _note_stopping(self) -> None:
+        if self._may_restart:
+            self._reported(self)
+        else:
+            self._set(objects.TASK_STATE_STOPPING)
+
+    async def _stop(self) -> None:
+        self._note_stopping()
+        task = self.task
+        if self._grace_ms:
+            task = objects.Task()
+            task.CopyFrom(self.task)
+            task.spec.container.stop_grace_ms = self._grace_ms
+        self.observe(await self._host.stop(task))
+
+    def _outcome(self, losses: str) -> tuple[objects.TaskState.ValueType, str]:
+        code = self._observed.exit_code if self._observed else 0
+        out_of_memory = bool(self._observed and self._observed.out_of_memory)
+        self.status.exit_code = code
+        self.status.out_of_memory = out_of_memory
+        asked = self._desired == objects.DESIRED_STATE_STOPPED
+        if self._failing:
+            state, message = objects.TASK_STATE_FAILED, self._failing
+        elif asked:
+            state, message = objects.TASK_STATE_EXITED, self.task.desired_message or "stopped"
+        elif self._ended_by_operator:
+            state, message = objects.TASK_STATE_EXITED, STOPPED_BY_OPERATOR
+        elif out_of_memory:
+            state, message = objects.TASK_STATE_FAILED, "out of memory: it used more than its memory limit"
+        elif code == EXIT_CODE_UNKNOWN and self._observed and not self._observed.finished_unix_ms:
+            self.status.end_unseen = True
+            state, message = (
+                objects.TASK_STATE_FAILED,
+                "it ended while its host or containerd was down: its exit code is unknown",
+            )
+        elif code == 0:
+            state, message = objects.TASK_STATE_EXITED, "exit code 0"
+        else:
+            state, message = objects.TASK_STATE_FAILED, f"exit code {code}"
+        return state, "; ".join(filter(None, [message, losses]))
+
+    def _end(self, state: objects.TaskState.ValueType, message: str) -> None:
+        if self._stopped_for_disk:
+            state, message = objects.TASK_STATE_FAILED, stop_message(self.task, self.status.disk_stop)
+        self.status.ready = False
+        self.status.message = message[:MESSAGE_CHARACTERS_MAX]
+        self.status.finished_unix_ms = self._now_unix_ms()
+        if self._observed is None or self._observed.exit_code in (KILLED, EXIT_CODE_UNKNOWN):
+            self._note_fence_kill()
+        self._set(state, keep_message=True)
+        self.over.set()
+
+    def _note_fence_kill(self) -> None:
+        if (kill := self._host.fence_kill(self.task.meta.id)) is not None:
+            self.status.fenced_volume_id, self.status.message = kill.volume_id, kill.message[:MESSAGE_CHARACTERS_MAX]
+
+    def _set(self, state: objects.TaskState.ValueType, keep_message: bool = False) -> None:
+        self.status.state = state
+        if not keep_message:
+            self.status.message = ""
+        self._reported(self)
+
+
+def _state(container: ObservedContainer) -> str:
+    return "running" if container.state == "paused" else container.state
+
+
+def _innermost(error: BaseException) -> BaseException:
+    """What was raised within nurseries."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error

@@ -1,0 +1,79 @@
+"""What volumes add to a task's container. daemon/agent/volumes/ opens the named ones."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+
+from daemon.node.host.view import HostView
+from daemon.state.tasks import named_volumes
+from proto import objects_pb2 as objects
+from runtime.model import BindMount, ContainerRequest, TmpfsMount
+from spec.volumes.storage import Can, capabilities
+from storage.errors import InvalidMount
+from storage.volumes import PreparedMount
+
+FENCE_VARIABLE = "FAIRWAY_FENCE"
+_SANDBOXES = ("kata", "runsc")  # parts of the names of runtimes whose mounts the host cannot see
+
+
+@dataclasses.dataclass(frozen=True)
+class TaskVolume:
+    path: Path
+    volume: objects.Volume
+
+    @property
+    def is_device(self) -> bool:
+        return Can.FILES not in capabilities(self.volume.storage)
+
+    def set_owner(self) -> None:
+        """Of the top folder alone; blocking."""
+        if self.volume.storage.owner:
+            user, group = map(int, self.volume.storage.owner.split(":"))
+            os.chown(self.path, user, group, follow_symlinks=False)
+
+
+@dataclasses.dataclass(frozen=True)
+class FenceKill:
+    volume_id: str  # whose lease ran out
+    message: str
+
+
+OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
+
+
+def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
+    """The ids of a task's named volumes, by the names that it has for them."""
+    names, app = named_volumes(task.spec), (task.meta.tenant, task.app)
+    own = (each for each in (view.volumes if names else ()) if each.meta.name in names)
+    return {each.meta.name: each.meta.id for each in own if (each.meta.tenant, each.app) == app} | {
+        **task.spec.external_volumes
+    }
+
+
+def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
+    """In a sandbox, mounts cannot be compared: a whole volume is then only checked before it is mounted."""
+    if mount.source is None:
+        return TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
+    compared = mount.exposed or not any(name in runtime for name in _SANDBOXES)
+    identity = mount.identity if compared else None
+    return BindMount(mount.source, mount.target, mount.read_only, identity, mount.propagation, mount.flags)
+
+
+def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
+    """Adds the devices and the fencing number. `opened`: by the names that the task has for them."""
+    if not any(each.volume.HasField("claim") for each in opened.values()):
+        return request
+    spec, devices = objects.ContainerSpec(), []
+    spec.CopyFrom(request.spec)
+    spec.environment[FENCE_VARIABLE] = str(sum(each.volume.claim.number for each in opened.values()))
+    for mount in spec.mounts:
+        found = opened.get(mount.source) if mount.kind == objects.Mount.KIND_VOLUME else None
+        if found is not None and found.is_device:
+            if mount.subpath:
+                raise InvalidMount(f"mount {mount.target}: volume {mount.source} is a device, and has no subpath")
+            spec.devices.add(source=str(found.path), target=mount.target, permissions="r" if mount.read_only else "rw")
+            devices.append(found.path)
+    return dataclasses.replace(request, spec=spec, allowed_devices=(*request.allowed_devices, *devices))

@@ -1,0 +1,164 @@
+"""Samples what this host, its tasks and its volumes use, for metrics, history and alerts."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+
+import trio
+
+from daemon.agent.usage.samples import Slot, TaskSample, UsageSample, VolumeSample, host_rates, task_rates
+from daemon.node.host.counters import HostCounters
+from daemon.node.host.disk_calls import DiskCalls
+from daemon.node.host.facts import Disk
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
+from daemon.state.services import is_job
+from proto import objects_pb2 as objects
+from proto.process import beat, clock
+from runtime.cgroups import Groups
+from runtime.inside.usage import Counters, Traffic, read_counters
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S = 15.0
+LOOK_REUSED_S = 0.5
+RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
+_ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
+_ENDED = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
+_AT_START = Counters(network=Traffic())
+
+Listener = Callable[[UsageSample], None]
+
+
+class UsageCollector:
+    """One per host. `latest` is None until the first sample."""
+
+    def __init__(
+        self,
+        view: HostView,
+        groups: Groups,
+        system: System,
+        pools: Sequence[str],
+        volumes: Callable[[], Awaitable[list[VolumeSample]]],
+    ) -> None:
+        self.latest: UsageSample | None = None
+        self._view = view
+        self._groups = groups
+        self._system = system
+        self._pools, self._disk_calls = pools, DiskCalls()
+        self._volumes = volumes
+        self._cpu_s: Mapping[str, float] = {}
+        self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
+        self._listeners: list[Listener] = []
+        self._sampled = trio.Event()
+        self._looked: UsageSample | None = None
+        self._looking = trio.Lock()
+        self._began_unix_ms = clock.unix_ms()
+        self._oom_kills_seen: dict[str, int] = {}  # by task id
+        self._oom_kills: Counter[Slot] = Counter()
+        self._restarts: Counter[Slot] = Counter()
+        view.status_watchers.append(self._status_changes)
+
+    def subscribe(self, listener: Listener) -> None:
+        """`listener` gets every sample, on the event loop: it must be quick."""
+        self._listeners.append(listener)
+
+    async def next_sample(self) -> UsageSample:
+        await self._sampled.wait()
+        assert self.latest is not None
+        return self.latest
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            self.latest = sample = await self._sample()
+            self._sampled.set()
+            self._sampled = trio.Event()
+            for listener in self._listeners:
+                try:
+                    listener(sample)
+                except Exception:  # the others still need their samples
+                    logger.exception("a sample of this host's usage could not be processed")
+            await beat.sleep(INTERVAL_S)
+
+    async def look(self) -> UsageSample:
+        """The counters of this moment, without rates or events. Callers who come together share one."""
+        async with self._looking:
+            if self._looked is None or not 0 <= clock.monotonic_s() - self._looked.monotonic_s < LOOK_REUSED_S:
+                self._looked = await self._look()
+            return self._looked
+
+    async def _look(self) -> UsageSample:
+        volumes, disks = await self._volumes(), await self._disks()
+        running = [task for task in self._view.tasks if task.status.state in _ALIVE]
+        wanted = [(task.meta.id, 0 if task.spec.container.host_network else task.status.pid) for task in running]
+        host, found, now_s, unix_ms = await trio.to_thread.run_sync(self._read, wanted)
+        tasks = [_task_sample(task, counters) for task, counters in zip(running, found, strict=True) if counters]
+        # The kernel's idle and iowait can step back a little, which Prometheus would take for a reset.
+        self._cpu_s = {mode: max(seconds, self._cpu_s.get(mode, 0)) for mode, seconds in host.cpu_s.items()}
+        host = dataclasses.replace(host, cpu_s=self._cpu_s, disks=disks)
+        return UsageSample(unix_ms, now_s, host, None, tasks, volumes)
+
+    async def _disks(self) -> list[Disk]:
+        found: dict[int, Disk] = {}
+        for pool in ("", *self._pools):
+            for disk in await self._disk_calls.ask(pool, partial(self._system.disks, pool)) or ():
+                found.setdefault(disk.device, disk)
+        return list(found.values())
+
+    async def _sample(self) -> UsageSample:
+        now, before = await self._look(), self.latest
+        seconds = now.monotonic_s - before.monotonic_s if before is not None else 0.0
+        earlier = {each.task_id: each.counters for each in before.tasks} if before is not None else {}
+        tasks = []
+        for task in now.tasks:
+            age_s, rates = (now.unix_ms - task.started_unix_ms) / 1000, None
+            if task.task_id in earlier and seconds > 0:
+                rates = task_rates(earlier[task.task_id], task.counters, seconds)
+            elif age_s <= 2 * INTERVAL_S:
+                rates = task_rates(_AT_START, task.counters, max(age_s, RATE_S_MIN))
+            if task.started_unix_ms < self._began_unix_ms:  # the previous daemon has counted those
+                self._oom_kills_seen.setdefault(task.task_id, task.counters.oom_kills)
+            self._count_oom_kills(task.task_id, task.slot, task.counters.oom_kills)
+            tasks.append(dataclasses.replace(task, rates=rates))
+        known = {task.meta.id for task in self._view.tasks}
+        self._oom_kills_seen = {task_id: count for task_id, count in self._oom_kills_seen.items() if task_id in known}
+        self._ended &= known
+        oom_kills, restarts = self._oom_kills, self._restarts
+        self._oom_kills, self._restarts = Counter(), Counter()
+        of_host = host_rates(before.host, now.host, seconds) if before is not None and seconds > 0 else None
+        return dataclasses.replace(now, host_rates=of_host, tasks=tasks, oom_kills=oom_kills, restarts=restarts)
+
+    def _read(self, tasks: Sequence[tuple[str, int]]) -> tuple[HostCounters, list[Counters | None], float, int]:
+        found = [read_counters(self._groups, task_id, process_id) for task_id, process_id in tasks]
+        return self._system.counters(), found, clock.monotonic_s(), clock.unix_ms()
+
+    def _status_changes(self, task: objects.Task, status: objects.TaskStatus) -> None:
+        """A task can start and end between two samples."""
+        if status.state not in _ENDED or task.status.state in _ENDED or task.meta.id in self._ended:
+            return
+        self._ended.add(task.meta.id)
+        if status.out_of_memory:
+            last = read_counters(self._groups, task.meta.id, 0)
+            self._count_oom_kills(task.meta.id, slot_of(task), max(last.oom_kills if last is not None else 0, 1))
+        succeeded = status.state == objects.TASK_STATE_EXITED and not status.exit_code
+        if task.desired == objects.DESIRED_STATE_RUNNING and not (succeeded and is_job(task.spec)):
+            self._restarts[slot_of(task)] += 1
+
+    def _count_oom_kills(self, task_id: str, slot: Slot, total: int) -> None:
+        if (new := total - self._oom_kills_seen.get(task_id, 0)) > 0:
+            self._oom_kills_seen[task_id] = total
+            self._oom_kills[slot] += new
+
+
+def _task_sample(task: objects.Task, counters: Counters) -> TaskSample:
+    limit = task.spec.resources.cpu_limit_millis / 1000
+    return TaskSample(task.meta.id, task.service_id, slot_of(task), task.status.started_unix_ms, limit, counters, None)
+
+
+def slot_of(task: objects.Task) -> Slot:
+    return Slot(task.meta.tenant or "default", task.app, task.service, task.slot)

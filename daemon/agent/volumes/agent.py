@@ -1,0 +1,189 @@
+"""Gives each volume of this host its role, renews their leases, and opens them for tasks."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable
+
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.agent.tasks.volumes import FenceKill, TaskVolume
+from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
+from daemon.agent.volumes.primary import LOOK_S, Primary, usable
+from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
+from daemon.state.claims import copy_on, live_copies
+from proto.objects_pb2 import Volume
+from proto.process import clock
+from proto.storage_pb2 import Claim
+from spec.zones import is_kept
+from storage.errors import StorageFailure
+from storage.holds import Hold, Terms
+
+logger = logging.getLogger(__name__)
+
+
+class VolumeKeeper:
+    def __init__(self, host: Host, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
+        self.host = host
+        self.renewer = Renewer(host.holds, host.peers, leader, thread)
+        self._changed = Signal()
+        self._leased: dict[str, Claim] = {}
+        self._wanted: dict[str, Volume] = {}
+        self._from_saved: dict[str, Volume] = {}  # that kept tasks need before a leader was heard
+
+    def changed(self) -> None:
+        """The view has."""
+        self._changed.set()
+
+    async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
+        """It stays mounted until nothing of the task is left. Raises StorageFailure."""
+        name = f"volume {volume.meta.name}"
+        task = self.host.view.item(f"task/{task_id}")
+        if not self.host.view.complete and task is not None and is_kept(task.task.spec) and _stays_here(volume):
+            self._from_saved[volume.meta.id] = volume
+            self._changed.set()
+        try:
+            role = await usable(self.host, volume.meta.id, lambda: progress(f"waits for {name}"))
+            return TaskVolume((await role.open(task_id)).data, role.volume)
+        except (StorageFailure, OSError) as error:
+            raise StorageFailure(f"{name}: {error}") from error
+
+    def fence_kill(self, task_id: str) -> FenceKill | None:
+        """Why the fence has killed a task, if it has."""
+        holds = self.host.holds
+        for volume_id in [name for name, (until_s, _) in holds.leases().items() if until_s is not None]:
+            if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
+                name = self._wanted[volume_id].meta.name if volume_id in self._wanted else volume_id
+                why = self.renewer.why_ended(volume_id)
+                return FenceKill(volume_id, f"killed by the fence, because the lease of volume {name} ran out: {why}")
+        return None
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        host, seen = self.host, None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(host.disks.run, self._wake_all)
+            nursery.start_soon(self.renewer.run)
+            nursery.start_soon(self._follow_leases)
+            while True:
+                changed = self._changed.next
+                versions = host.view.version("volume"), host.view.version("copy")
+                if host.view.complete and versions != seen:  # a saved view may ask for what has long been done
+                    seen = versions
+                    self._follow(nursery)
+                elif not host.view.complete:
+                    self._follow_saved(nursery)
+                held = [(name, hold) for name, hold in host.holds.items() if hold.tasks and name in host.roles]
+                for volume_id, hold in held:
+                    if not all(map(host.has_task, hold.tasks)):
+                        host.roles[volume_id].changed.set()
+                with trio.move_on_after(RETRY_S) if held else contextlib.nullcontext():
+                    await changed.wait()
+
+    def _wake_all(self) -> None:
+        for role in self.host.roles.values():
+            role.changed.set()
+
+    def _follow(self, nursery: trio.Nursery) -> None:
+        host = self.host
+        known = (*host.view.copies, *host.view.volumes)
+        self._wanted = {volume.meta.id: volume for volume in known if volume.HasField("claim")}
+        self._follow_claims()
+        for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
+            role, volume = host.roles.get(volume_id), self._wanted.get(volume_id)
+            if role is None:
+                self._begin(nursery, volume_id)
+            elif volume is None or self._key(volume) != self._key(role.volume):
+                role.scope.cancel()
+            elif volume.meta.version != role.volume.meta.version:
+                role.volume = volume
+                role.changed.set()
+
+    def _follow_saved(self, nursery: trio.Nursery) -> None:
+        for volume_id in sorted(self._from_saved.keys() - self.host.roles.keys()):
+            self._wanted[volume_id] = self._from_saved[volume_id]
+            self._begin(nursery, volume_id)
+
+    def _begin(self, nursery: trio.Nursery, volume_id: str) -> None:
+        self.host.roles[volume_id] = Role(self.host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]
+        nursery.start_soon(self._keep, volume_id)
+
+    def _follow_claims(self) -> None:
+        """A claim that has expired is among them: its tasks may run on until a copy takes over."""
+        own = (each for each in self._wanted.values() if each.node_id == self.host.node_id and each.claim.lease_ms)
+        leased = [each for each in own if each.claim.state != Claim.STATE_RELEASED]
+        self._leased = {each.meta.id: each.claim for each in leased}
+        self.renewer.follow(self._leased)
+        for volume in leased:
+            hold = self.host.holds.get(volume.meta.id, Hold())
+            covered = all(hold.covers(each.node_id) for each in live_copies(volume))
+            if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
+                self.renewer.renew_now()
+
+    def _key(self, volume: Volume) -> tuple[object, ...]:
+        """A role lasts as long as this is the same."""
+        copy = copy_on(volume, self.host.node_id)
+        return volume.node_id, volume.claim.number, copy and (copy.id, copy.discard)
+
+    def _is_own(self, volume_id: str) -> bool:
+        return volume_id in self._wanted and self._wanted[volume_id].node_id == self.host.node_id
+
+    async def _keep(self, volume_id: str) -> None:
+        """One role after the other."""
+        host = self.host
+        while True:
+            if not self._is_own(volume_id):
+                await self._let_go(host.roles[volume_id])
+            if (volume := self._wanted.get(volume_id)) is None:
+                break
+            before = host.roles[volume_id]
+            role = host.roles[volume_id] = (Primary if self._is_own(volume_id) else Copy)(host, volume)
+            before.changed.set()
+            with role.scope:
+                await role.run()
+            await role.end_operations()
+        del host.roles[volume_id]
+        host.reports.forget_volume(volume_id)
+
+    async def _let_go(self, role: Role) -> None:
+        """Unmounts a volume whose claim is not this host's, once its tasks are gone."""
+        holds = self.host.holds
+        while (hold := holds.get(role.id)) is not None and not self._is_own(role.id):
+            try:
+                holds.end_lease(role.id)
+                if any(map(self.host.has_task, hold.tasks)):
+                    await trio.sleep(LOOK_S)
+                    continue
+                if isinstance(role, Primary):
+                    with contextlib.suppress(StorageFailure):  # its mounts go all the same
+                        await role.driver.unmount()
+                await holds.drop(role.id)
+            except Exception as error:
+                logger.warning("volume %s: %s", role.id, words(error))
+                await trio.sleep(RETRY_S)
+
+    async def _follow_leases(self) -> None:
+        """Tells the roles what the renewer has changed."""
+        known: dict[str, tuple[bool, Terms | None]] = {}
+        while True:
+            await self.renewer.answered()
+            roles = [each for each in self.host.roles.values() if isinstance(each, Primary) and each.id in self._leased]
+            before, known = known, {each.id: (each.leased, each.hold.terms) for each in roles}
+            for each in roles:
+                each.limit_operations()
+                if each.waits_for_lease or before.get(each.id) != known[each.id]:
+                    each.changed.set()
+            try:
+                if roles:
+                    await self.host.holds.arm()
+            except (StorageFailure, OSError) as error:
+                logger.warning("%s", error)
+
+
+def _stays_here(volume: Volume) -> bool:
+    """No other host can take it over, and nothing was asked of it that a saved view would have done twice."""
+    asked = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
+    busy = asked or volume.removing or volume.discard
+    return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

@@ -1,0 +1,35 @@
+"""The steps of `volume convert` on the volume's host. storage/conversion.py does the work."""
+
+from __future__ import annotations
+
+from daemon.agent.volumes.role import Role
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Claim
+from storage import conversion
+from storage.drivers.driver import Driver
+
+
+def _other(role: Role) -> Driver:
+    """For the new storage; once that is the volume's, only its folder counts, which is the old one."""
+    volume = role.volume
+    other = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
+    other.claim.CopyFrom(Claim(number=volume.claim.number))
+    return role.host.disks.driver(other, volume.conversion.pool)
+
+
+async def copy(role: Role) -> None:
+    """Of a volume that is mounted and unused."""
+    await conversion.copy_into(role.driver, _other(role), role.volume.conversion.id)
+
+
+async def finish(role: Role) -> None:
+    """Puts the new data in place, if the cluster has switched to them."""
+    if role.volume.conversion.copied:
+        await conversion.replace_old(_other(role).folder, role.driver, role.volume.conversion.id)
+
+
+async def discard(role: Role) -> None:
+    """Before a volume is deleted: leaves none of its data outside its own folder."""
+    await finish(role)
+    if role.volume.HasField("conversion") and not role.volume.conversion.copied:
+        await conversion.discard(_other(role))

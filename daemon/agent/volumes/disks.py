@@ -1,0 +1,163 @@
+"""This host's pools and CSI drivers: describes them to the cluster, and gives each volume its driver."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.node.config.sections import Config
+from daemon.node.host.conditions import pool_conditions
+from daemon.node.ids import new_id
+from daemon.node.process.systemd import detaching
+from proto.objects_pb2 import Volume
+from proto.process import beat
+from proto.storage_pb2 import HostStorage, Pool, UnusedData, VolumeFind
+from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
+from storage import pools
+from storage.csi.plugins import Endpoint, Plugins
+from storage.drivers.btrfs import Btrfs
+from storage.drivers.driver import Driver
+from storage.drivers.image import Image
+from storage.drivers.simple import Block, Local, Memory
+from storage.errors import NotFound, StorageFailure
+from storage.holds import Holds
+from storage.replica import find_in
+from storage.unused import unused_in
+
+logger = logging.getLogger(__name__)
+
+LOOK_S, LOOK_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
+ANSWER_S_MAX = 30.0
+UNUSED_MAX = 64  # folders that are reported
+_FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
+
+
+def mounts_folder(config: Config) -> Path:
+    """Beside the run folder, which is deleted with all that is below it."""
+    run = config.host.run_folder
+    return run.with_name(f"{run.name}-volumes")
+
+
+def holds_of(config: Config) -> Holds:
+    return Holds(
+        mounts_folder(config),
+        config.containerd.cgroup_parent,
+        config.storage.watchdog,
+        lambda: detaching(f"fairway-fence-{new_id()}", *_FENCE_UNIT),
+    )
+
+
+async def unmount_all(holds: Holds) -> None:
+    """Of a host without tasks. Its fence ends then."""
+    for volume_id in list(holds):
+        try:
+            await holds.drop(volume_id)
+        except (StorageFailure, OSError) as error:
+            logger.warning("%s", error)
+
+
+class Disks:
+    def __init__(self, config: Config, holds: Holds, reports: Reports) -> None:
+        self._config = storage = config.storage
+        self._places = {DEFAULT_POOL: pools.PoolPlace(DEFAULT_POOL, storage.volumes_folder)}
+        self._places |= {each.name: pools.PoolPlace(**vars(each)) for each in storage.pools}
+        self._plugins = Plugins([Endpoint(**vars(each)) for each in storage.csi])
+        self._mounts = holds.folder
+        self._reports = reports
+        self._pools: dict[str, Pool] = {}
+        self._described: HostStorage | None = None
+        self.set_aside_count = 0  # of folders, since the start
+        self._unused: Sequence[UnusedData] = ()
+        self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a disk that hangs keeps its one
+
+    def driver(self, volume: Volume, pool: str) -> Driver:
+        """Raises StorageFailure where this host has no such pool."""
+        place, kind = self._places.get(pool or DEFAULT_POOL), volume.storage.driver
+        if place is None:
+            raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
+        folder = (self._config.volumes_folder if kind == BLOCK else place.path) / volume.meta.id
+        return self._driver_class(volume, place)(volume, folder, self._mounts / volume.meta.id)
+
+    def _driver_class(self, volume: Volume, place: pools.PoolPlace) -> Callable[[Volume, Path, Path], Driver]:
+        makers: dict[str, Callable[..., Driver]] = {
+            IMAGE: Btrfs if volume.storage.file_system == BTRFS else Image,
+            MEMORY: Memory,
+            BLOCK: partial(Block, device=place.path),
+            CSI: self._plugins.driver,
+        }
+        return makers.get(volume.storage.driver, Local)
+
+    async def find(self, volume_id: str) -> VolumeFind:
+        """The newest data of a volume in any pool. A disk that fails or hangs has none."""
+        found = [VolumeFind()]
+        for name, place in self._places.items():
+            with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
+                look, limiter = partial(find_in, place.path / volume_id), self._threads[name]
+                found.append(await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=limiter))
+                found[-1].pool = name
+        return max(found, key=lambda each: (each.kind, each.claim))
+
+    async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
+        """In all pools. A disk that fails or hangs has none."""
+        found: list[UnusedData] = []
+        for name, place in self._places.items():
+            with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError):
+                look, limiter = partial(unused_in, place.path, known), self._threads[name]
+                for each in await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=limiter):
+                    each.find.pool = name
+                    found.append(each)
+        return found
+
+    def report_unused(self, unused: Sequence[UnusedData]) -> None:
+        self._unused = unused[:UNUSED_MAX]
+        self._report()
+
+    def _report(self) -> None:
+        if self._described is not None:
+            storage = HostStorage(unused=self._unused)
+            storage.MergeFrom(self._described)
+            self._reports.storage(storage)
+
+    def check(self, pool: str) -> None:
+        """Raises StorageFailure where its disk fails."""
+        if pool in self._pools and self._pools[pool].problem:
+            raise StorageFailure(f"its pool {pool} fails: {self._pools[pool].problem}")
+
+    async def run(self, changed: Callable[[], None]) -> None:
+        """Until cancelled. `changed`: a pool has begun or ceased to fail."""
+        with contextlib.suppress(OSError):  # the description says why
+            await trio.Path(self._config.volumes_folder).mkdir(mode=0o711, parents=True, exist_ok=True)
+        while True:
+            async with trio.open_nursery() as nursery:
+                for place in self._places.values():
+                    nursery.start_soon(self._look, place, changed)
+            plugins, problems = await self._plugins.describe()
+            found = [self._pools[name] for name in self._places]
+            watchdog = bool(self._config.watchdog)
+            systems = self._file_systems()
+            self._described = HostStorage(pools=found, file_systems=systems, plugins=plugins, watchdog=watchdog)
+            self._report()
+            self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
+            quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
+            await beat.sleep(LOOK_DEFAULT_S if quiet else LOOK_S)
+
+    async def _look(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
+        pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
+        with trio.move_on_after(ANSWER_S_MAX):
+            pool = await self._describe(place)
+        before, self._pools[place.name] = self._pools.get(place.name, Pool()), pool
+        if before.problem != pool.problem:
+            changed()
+
+    async def _describe(self, place: pools.PoolPlace) -> Pool:
+        limiter = self._threads[place.name]
+        return await trio.to_thread.run_sync(pools.describe, place, abandon_on_cancel=True, limiter=limiter)
+
+    def _file_systems(self) -> list[str]:
+        return pools.file_systems()

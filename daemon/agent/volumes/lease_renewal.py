@@ -1,0 +1,196 @@
+"""Renews this host's leases, with a thread and connections of its own: nothing else in the daemon delays it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import os
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.agent.volumes.leases import LeasePlan
+from daemon.node.rpc.peers import Peers
+from proto.host_pb2_grpc import HostStub
+from proto.process import clock
+from proto.storage_pb2 import Claim, PromiseReply, PromiseRequest, RenewClaimsReply, RenewClaimsRequest
+from storage.holds import Holds, Successor
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 0.1  # for another leader, and from a failed call to the next
+ANSWER_S_MAX = 10.0  # rounds go on meanwhile, so a slow answer still counts
+STALL_S_MAX = 60.0  # of the rest of the daemon; after that its volumes are better off on another host
+EXTEND_S_MAX = 3.0
+UNUSED_S_MAX = 60.0  # of a connection
+NICE = -20
+
+
+class RenewalThread:
+    """Repeats a step at the highest priority."""
+
+    def __init__(self) -> None:
+        self._due = threading.Event()
+
+    def start(self, step: Callable[[], float | None]) -> None:
+        """`step` returns the seconds until the next one, or None to end the thread."""
+        threading.Thread(target=self._repeat, args=(step,), name="leases", daemon=True).start()
+
+    def wake(self) -> None:
+        """The next step follows at once."""
+        self._due.set()
+
+    def _repeat(self, step: Callable[[], float | None]) -> None:
+        with contextlib.suppress(OSError):
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)  # on Linux, of this thread alone
+        while True:
+            self._due.clear()
+            if (wait_s := step()) is None:
+                return
+            self._due.wait(None if wait_s == math.inf else wait_s)
+
+
+class Renewer:
+    """The public methods are for the main thread. `holds.lock` guards the plan."""
+
+    def __init__(self, holds: Holds, peers: Peers, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
+        self._holds = holds
+        self._peers = peers
+        self._find_leader = leader
+        self._plan = LeasePlan(holds, clock.boot_s())
+        if self._plan.period_s is not None:
+            holds.save()
+        self._leader: Leader | None = None
+        self._looked_s = clock.boot_s()  # by the main thread
+        self._failed = False  # the last call to the leader
+        self._asks_successors = self._stopped = False
+        self._thread = thread
+        self._followed, self._answered, self._extended = trio.Event(), trio.Event(), trio.Event()
+        self._token = trio.lowlevel.current_trio_token()
+        self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}  # with the last use
+
+    def follow(self, claims: Mapping[str, Claim]) -> None:
+        """See LeasePlan."""
+        with self._holds.lock:
+            self._plan.follow(claims)
+        self._followed.set()
+
+    def renew_now(self) -> None:
+        self._thread.wake()
+
+    def why_ended(self, volume_id: str) -> str:
+        """See LeasePlan."""
+        with self._holds.lock:
+            return self._plan.why_ended(volume_id, clock.boot_s())
+
+    async def answered(self) -> None:
+        """Returns when a lease may have changed since the last call. For one caller."""
+        await self._answered.wait()
+        self._answered = trio.Event()
+
+    async def extend(self, stop_id: str) -> None:
+        """Asks for leases that outlast a restart of the daemon; in bounded time."""
+        if self._plan.period_s is not None:
+            self._plan.stop_id = stop_id
+            self._thread.wake()
+            with trio.move_on_after(EXTEND_S_MAX):
+                await self._extended.wait()
+
+    async def run(self) -> None:
+        """Until cancelled. Tells the thread who leads, and that the daemon is alive."""
+        started = False
+        try:
+            while True:
+                self._followed = trio.Event()
+                if (period_s := self._plan.period_s) is None:
+                    await self._followed.wait()
+                    continue
+                before, self._leader, self._looked_s = self._leader, self._find_leader(), clock.boot_s()
+                if not started:
+                    started = True
+                    self._thread.start(self._renew)
+                if self._leader is not None and (self._failed or self._leader != before):
+                    self._thread.wake()
+                await trio.sleep(LOOK_S if self._failed or self._leader is None else period_s / 2)
+        finally:
+            with self._holds.lock:
+                self._stopped = True
+                self._plan.follow({})
+            self._thread.wake()
+
+    def _renew(self) -> float | None:
+        """One step of the thread."""
+        if self._stopped:
+            self._close_channels(clock.boot_s())
+            return None
+        try:
+            if clock.boot_s() - self._looked_s < STALL_S_MAX:
+                self._round()
+            self._close_channels(clock.boot_s() - UNUSED_S_MAX)
+        except Exception as error:
+            logger.warning("leases of volumes cannot be renewed: %s", error)
+        with self._holds.lock:
+            return self._plan.period_s or (UNUSED_S_MAX if self._channels else math.inf)
+
+    def _round(self) -> None:
+        with self._changing():
+            sent_s = clock.boot_s()
+            request, successors = self._plan.request(), self._plan.to_ask(sent_s)
+        if successors and not self._asks_successors:
+            names = ", ".join(sorted({each.name for each in successors}))
+            self._tell(partial(logger.warning, "the leader does not renew leases; asking %s for promises", names))
+        elif self._asks_successors and not successors:
+            self._tell(partial(logger.info, "no longer asking for promises"))
+        self._asks_successors = bool(successors)
+        if request.claims and (leader := self._leader) is not None:
+            self._failed = False
+            call = self._stub(leader).RenewClaims.future(request, timeout=ANSWER_S_MAX)
+            call.add_done_callback(partial(self._granted, request, sent_s))
+        for successor, volume_ids in successors.items():
+            call = self._stub(successor).Promise.future(PromiseRequest(volume_ids=volume_ids), timeout=ANSWER_S_MAX)
+            call.add_done_callback(partial(self._promised, successor, sent_s))
+
+    def _granted(self, request: RenewClaimsRequest, sent_s: float, call: grpc.Future[RenewClaimsReply]) -> None:
+        if call.cancelled() or call.exception() is not None:
+            self._failed = True
+            return
+        with self._changing():
+            self._plan.granted(request, call.result(), sent_s, clock.boot_s())
+        if request.stop_id:
+            self._tell(self._extended.set)
+
+    def _promised(self, successor: Successor, sent_s: float, call: grpc.Future[PromiseReply]) -> None:
+        if not call.cancelled() and call.exception() is None:
+            with self._changing():
+                self._plan.promised(successor.node_id, call.result().volume_ids, sent_s, clock.boot_s())
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[None]:
+        """Passes changes of the plan on to the fence and to the main thread."""
+        with self._holds.lock:
+            before = self._holds.leases()
+            yield
+            if self._holds.leases() != before:
+                self._holds.save()
+                self._tell(lambda: self._answered.set())  # the main thread replaces this event
+
+    def _tell(self, news: Callable[[], None]) -> None:
+        with contextlib.suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(news)
+
+    def _stub(self, host: Leader | Successor) -> Any:
+        place = host.node_id, host.address, host.api_port
+        key = host.node_id, self._peers.address_of(host.node_id, host.address), host.api_port, self._peers.generation
+        channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*place)
+        self._channels[key] = channel, clock.boot_s()
+        return HostStub(channel)
+
+    def _close_channels(self, unused_since_s: float) -> None:
+        for key in [key for key, (_, used_s) in self._channels.items() if used_s <= unused_since_s]:
+            self._channels.pop(key)[0].close()

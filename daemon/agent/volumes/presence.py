@@ -1,0 +1,175 @@
+"""Keeps a volume that has held data from being created anew: tasks wait while its data are missing.
+
+This also tells the leader which plain folders are there, what this host has of the volumes that it searches for, and
+which data lie here unused.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+
+from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
+from daemon.agent.volumes.role import RETRY_S, Host, Signal
+from proto.objects_pb2 import Volume
+from proto.process import beat
+from proto.storage_pb2 import VolumeReport
+from raft.features import DATA_LEVEL
+from spec.volumes.storage import SEARCHING, missing_words
+from storage import replica
+from storage.errors import StorageFailure
+from storage.replica import Missing
+from storage.volumes import LocalVolumes
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 10.0
+STOPPED_POLL_S = 0.2
+SEARCH_S = 2.0  # while data are missing
+
+
+class Presence:
+    def __init__(
+        self,
+        host: Host,
+        plain: LocalVolumes,
+        open_claimed: OpenVolume,
+        may_still_write: Callable[[Volume], bool] = lambda _: False,
+    ) -> None:
+        """`may_still_write`: see Agent."""
+        self._may_still_write = may_still_write
+        self._host = host
+        self._plain = plain
+        self._open_claimed = open_claimed
+        self._changed = Signal()
+        self._look = Signal()
+        self._versions: tuple[int, ...] = ()
+        self._seen: set[str] = set()  # ids of plain folders that were there
+        self._told: set[str] = set()  # and of those with a report
+        self._all_used_at: tuple[set[str], int] | None = None  # what was known when no folder was left over
+
+    def changed(self) -> None:
+        """The view has."""
+        self._changed.set()
+        view = self._host.view
+        versions = view.version("volume"), view.version("sought"), view.complete
+        if versions != self._versions:
+            self._versions = versions
+            self._look.set()
+
+    async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
+        """For a task, which waits as long as the data are missing. Raises StorageFailure."""
+        told = ""
+        if self._may_still_write(volume):
+            progress(f"waits until an earlier task has let go of volume {volume.meta.name}")
+            while self._may_still_write(volume):  # noqa: ASYNC110 no event
+                await trio.sleep(STOPPED_POLL_S)
+        while True:
+            changed = self._changed.next
+            volume = self._host.view.volume(volume.meta.id) or volume
+            try:
+                if not volume.HasField("claim"):
+                    return TaskVolume(await self.folder(volume), volume)
+                _check_found(volume)
+                return await self._open_claimed(task_id, volume, progress)
+            except StorageFailure as error:
+                if not isinstance(cause := error.__cause__ or error, Missing):
+                    raise
+                if (words := missing_words(volume, str(cause))) != told:
+                    progress(told := words)
+            with trio.move_on_after(RETRY_S):
+                await changed.wait()
+
+    async def folder(self, volume: Volume) -> Path:
+        """The data of a volume without a claim. Raises Missing or StorageFailure."""
+        _check_found(volume)
+        view, volume_id = self._host.view, volume.meta.id
+        if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
+            self._look.set()
+            raise replica.missing(self._plain.path(volume_id).parent)
+        path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
+        self._seen.add(volume_id)
+        while self._enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
+            changed = self._changed.next
+            self._host.reports.forget_volume(volume_id)  # it may have said the same before the volume was reset
+            self._host.reports.volume(VolumeReport(volume_id=volume_id, active=True))
+            await changed.wait()
+        return path
+
+    @property
+    def _enforced(self) -> bool:
+        """An older leader does not say which volumes are new."""
+        cluster = self._host.view.cluster
+        return cluster is not None and cluster.feature_level >= DATA_LEVEL
+
+    def _may_create(self, volume: Volume) -> bool:
+        return volume.fresh or not (self._enforced or volume.meta.id in self._seen)
+
+    def _exists(self, volume_id: str) -> bool:
+        return replica.has_data(self._plain.path(volume_id).parent)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        view = self._host.view
+        while True:
+            look = self._look.next
+            if view.complete:
+                try:
+                    await self._report_folders()
+                    await self._report_finds()
+                    await self._report_unused()
+                except (StorageFailure, OSError) as error:
+                    logger.warning("cannot look for the data of volumes: %s", error)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_cancel_after, SEARCH_S if view.sought else LOOK_S, nursery.cancel_scope)
+                await look.wait()
+                nursery.cancel_scope.cancel()
+
+    def _folders(self) -> dict[str, Volume]:
+        volumes = self._host.view.volumes
+        return {each.meta.id: each for each in volumes if not (each.HasField("claim") or each.removing)}
+
+    async def _report_folders(self) -> None:
+        before, reports = self._folders(), self._host.reports
+        there = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
+        folders = self._folders()
+        self._seen = (self._seen | there) & folders.keys()
+        for volume_id in self._told - folders.keys() - self._host.roles.keys():
+            reports.forget_volume(volume_id)
+        self._told = {*folders}
+        for volume_id, volume in folders.items():
+            if volume_id in there:
+                reports.volume(VolumeReport(volume_id=volume_id, active=True))
+            elif volume is before.get(volume_id) and not self._may_create(volume):
+                problem = str(replica.missing(self._plain.path(volume_id).parent))
+                reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
+
+    async def _report_finds(self) -> None:
+        finds = []
+        for volume in self._host.view.sought:
+            finds.append(find := await self._host.disks.find(volume.meta.id))
+            find.volume_id, find.since_unix_ms = volume.meta.id, volume.search.since_unix_ms
+        self._host.reports.finds(finds)
+
+    async def _report_unused(self) -> None:
+        known = self._host.view.used_volume_ids
+        if (state := (known, self._host.disks.set_aside_count)) == self._all_used_at:
+            return
+        found = await self._host.disks.find_unused(known)
+        ids = [each.find.volume_id for each in found if not each.set_aside_of]
+        unchanged = await self._plain.unchanged(ids) if ids else ()
+        self._all_used_at = None if found else state
+        self._host.disks.report_unused([each for each in found if each.find.volume_id not in unchanged])
+
+
+def _check_found(volume: Volume) -> None:
+    if volume.search.restored:
+        raise Missing(volume.problem or SEARCHING)
+
+
+async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
+    await beat.sleep(seconds)
+    scope.cancel()

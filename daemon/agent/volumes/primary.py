@@ -1,0 +1,380 @@
+"""The host that has a volume's claim: mounts it for tasks, makes the changes that are asked for, and hands it over."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+
+import trio
+
+from daemon.agent.volumes import conversion, space
+from daemon.agent.volumes.replication import Point, Sending
+from daemon.agent.volumes.role import Host, Role, words
+from daemon.node.ids import new_id
+from daemon.state.claims import DELETE, GROW, is_lost, live_copies
+from daemon.state.volumes import uses
+from proto.objects_pb2 import Volume
+from proto.process import beat, clock
+from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
+from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from storage import volume_import
+from storage.drivers.driver import Driver
+from storage.errors import StorageFailure
+from storage.replica import COPY_PREFIX, Missing
+
+LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
+IDLE_S = 2.0  # a volume stays mounted, for the task that follows
+ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
+SOURCE_S_MAX = 30.0
+MEASURE_S = 5.0
+UNMOUNT_S = 1.0  # from the fence's last look until it has unmounted
+
+
+class Primary(Role):
+    _sending: Sending
+
+    def __init__(self, host: Host, volume: Volume) -> None:
+        super().__init__(host, volume)
+        self._dirty = True  # it may have changed since the newest point
+        self._due_s = 0.0  # of the next point
+        self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
+        self._move_id = ""
+        self._delivered = False  # the target of the move has everything
+        self._mark_problem = ""
+        self._opened = False
+        self.waits_for_lease = False
+
+    @property
+    def leased(self) -> bool:
+        return not self.volume.claim.lease_ms or self.hold.leased(self.report.claim, clock.boot_s())
+
+    @property
+    def usable(self) -> bool:
+        """Only once the cluster knows that this host has the data: until then it may give them to another one."""
+        volume = self.volume
+        busy = volume.HasField("restore") or volume.HasField("conversion") or volume.search.restored
+        busy = busy or volume.discard or self.scope.cancel_called
+        return volume.claim.state == Claim.STATE_ACTIVE and self.report.active and self.leased and not busy
+
+    @property
+    def mounted(self) -> bool:
+        return self._used_s is not None
+
+    @property
+    def clean(self) -> bool:
+        return not self._dirty
+
+    @property
+    def _growth(self) -> str:
+        return f"{GROW}{self.volume.storage.size_bytes}"
+
+    @property
+    def _in_use(self) -> bool:
+        return bool(self.hold.tasks or self.host.visits[self.id])
+
+    @property
+    def _has_users(self) -> bool:
+        """Also tasks that got the folder before it had a claim."""
+        return self._in_use or any(uses(task, self.volume) for task in self.host.view.tasks)
+
+    async def open(self, task_id: str = "") -> Driver:
+        """Mounts it for a task, or for a visit."""
+        with self.operation():
+            async with self.lock:
+                if not self.usable:
+                    raise StorageFailure("its claim has ended")
+                self._forget_tasks()
+                await self._change()  # ext4 may grow only between two tasks
+                if task_id and task_id not in self.hold.tasks:
+                    self.hold.tasks.append(task_id)
+                    self.host.holds.save()
+                self._dirty, began_s = True, clock.boot_s()
+                try:
+                    await self._mount()
+                except (StorageFailure, OSError) as error:
+                    self.report.problem = "" if self._fenced_since(began_s) else words(error)
+                    self.report.missing = bool(self.report.problem) and isinstance(error, Missing)
+                    raise
+                if not self._opened and Can.FILES in capabilities(self.volume.storage):
+                    self._opened = True
+                    if self.host.visits[self.id] <= (not task_id):  # so no import is under way
+                        await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
+        return self.driver
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            self._sending = Sending(self, self._readable, nursery)
+            await super().run()
+
+    async def step(self) -> float:
+        volume, report = self.volume, self.report
+        self._forget_tasks()
+        if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
+            return math.inf
+        try:
+            self.host.disks.check(self.pool)
+        except StorageFailure as error:
+            raise (Missing if volume.created else StorageFailure)(str(error)) from None
+        if is_lost(volume) and not volume.created:
+            if volume.source.volume_id in self.host.roles:
+                return LOOK_S
+            if not await self.replica.adopt(volume.source.volume_id):
+                report.discarded = self.id
+                return math.inf
+        if volume.discard:
+            return await self._discard()
+        self.waits_for_lease, began_s = not self.leased, clock.boot_s()
+        if self.waits_for_lease:
+            self._sending.follow(())
+            return math.inf
+        try:
+            return await self._promised_s() or await self._serve()
+        except (StorageFailure, OSError):
+            if not self._fenced_since(began_s):
+                raise
+            return LOOK_S
+
+    def _fenced_since(self, since_s: float) -> bool:
+        """A failure says nothing against the volume then, even if its lease has been renewed meanwhile."""
+        fencing = self.host.holds.last_fencing(self.id)
+        return not self.leased or (fencing is not None and fencing.at_s > since_s - UNMOUNT_S)
+
+    async def _promised_s(self) -> float:
+        """For how long the previous holder may still write, because this host has promised it."""
+        wait_s = self.host.promises.wait_s(self.volume, clock.boot_s())
+        if not wait_s or self.report.active:
+            return 0
+        record = await self.replica.record()
+        return 0 if record.primary and not record.released else wait_s
+
+    def _covered_copies(self) -> list[VolumeCopy]:
+        return [each for each in live_copies(self.volume) if self.hold.covers(each.node_id)]
+
+    async def _serve(self) -> float:
+        volume, report = self.volume, self.report
+        if not report.active or report.problem:
+            await self._activate()
+            if report.released:
+                return math.inf
+        await self._change()
+        if volume.HasField("conversion") and self._has_users:
+            return LOOK_S
+        if volume.claim.state == Claim.STATE_RELEASING:
+            try:
+                return await self._release()
+            except (StorageFailure, OSError) as error:
+                report.failed[volume.move.id] = words(error)
+                return math.inf
+        return min(await self._replicate(), await self._measure(), await self._rest())
+
+    def _forget_tasks(self) -> None:
+        left = [*filter(self.host.has_task, self.hold.tasks)]
+        if left != self.hold.tasks:
+            self.hold.tasks, self._due_s = left, 0.0
+            self.report.failed.pop(self._growth, None)
+            self._used_s = trio.current_time()
+            self.host.holds.save()
+
+    async def _discard(self) -> float:
+        self._sending.follow(())
+        if not self._in_use and not self._sending.busy:
+            await conversion.discard(self)
+            await self.replica.delete()
+            self.report.discarded = self.id
+        return math.inf
+
+    async def _activate(self) -> None:
+        volume, report, replica = self.volume, self.report, self.replica
+        await conversion.finish(self)
+        record = await replica.record()
+        if record.released and record.claim == report.claim and volume.claim.state != Claim.STATE_ACTIVE:
+            report.released = True
+            return
+        if not volume.claim.lease_ms:
+            with self.host.holds.lock:
+                self.hold.until_s = self.hold.terms = None
+        if volume.claim.state == Claim.STATE_GRANTED:
+            self.host.holds.save()
+        cloned = volume.source.HasField("snapshot") and volume.storage.driver != CSI
+        if cloned and not (volume.created or record.primary or record.point):
+            await self._clone()
+        async with self.host.steps:
+            if (found := await replica.activate()) is not None:
+                report.csi.CopyFrom(found)
+            if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
+                await self._mount()  # the host before keeps its data until this one is sure
+        has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
+        if has_snapshots and volume.claim.state == Claim.STATE_GRANTED:
+            here = await self.driver.points()
+            await self._mount()  # raises where the fence has hidden them
+            for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
+                report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
+            self.note_snapshots(here)
+        if volume.claim.state == Claim.STATE_GRANTED:
+            self._used_s = trio.current_time()
+        report.active, report.problem, report.missing = True, "", False
+        self.changed.set()
+
+    async def _clone(self) -> None:
+        source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
+        async with visit(self.host, source) as driver, driver.sending(point, "") as stream:
+            await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
+
+    async def _mount(self) -> None:
+        driver = self.driver
+        driver.leased = lambda: self.leased
+        if self.volume.claim.lease_ms:
+            await self.host.holds.arm()
+        if self.leased:
+            if not self._used_s:
+                self.host.holds.save()
+            self._used_s = trio.current_time()
+            await self.replica.check()
+            await driver.mount()
+        if not self.leased:
+            raise StorageFailure("its lease has run out")
+
+    async def _readable(self) -> None:
+        if is_incremental(self.volume.storage):
+            await self._mount()
+
+    async def _change(self) -> None:
+        """Growth, snapshots, a restore or a conversion. Each is tried once, and reported until the cluster knows."""
+        volume, report, driver = self.volume, self.report, self.driver
+        asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
+        if volume.created and volume.storage.size_bytes > volume.size_bytes:
+            asked[self._growth] = partial(driver.grow, self._in_use or self._sending.busy)
+        for each in volume.snapshots if volume.created else ():
+            if each.discard and not self._sending.busy and not self.host.visits[self.id]:
+                asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
+            elif not each.discard and not each.handle:
+                asked[each.id] = partial(driver.snapshot, each.id)
+        if volume.HasField("restore") and not self._in_use:
+            asked[volume.restore.id] = partial(driver.restore, volume.restore.snapshot.handle)
+        if volume.HasField("conversion") and not volume.conversion.copied and not self._has_users:
+            asked[volume.conversion.id] = partial(conversion.copy, self)
+        self.note_snapshots([*report.unknown_snapshots])
+        for key, change in asked.items():
+            if key not in report.done and key not in report.failed:
+                try:
+                    await self._mount()
+                    report.done[key] = await change() or ""
+                except (StorageFailure, OSError) as error:
+                    report.failed[key] = words(error)
+                self._dirty, self._due_s = True, 0.0
+        if volume.claim.state == Claim.STATE_ACTIVE:
+            for results in (report.done, report.failed):
+                for key in {*results} - asked.keys():
+                    del results[key]
+
+    async def _replicate(self) -> float:
+        """Makes points at half the interval: the other half is for sending them."""
+        volume, sending = self.volume, self._sending
+        copies = live_copies(volume) if is_incremental(volume.storage) else []
+        if volume.claim.state != Claim.STATE_ACTIVE:
+            return math.inf
+        sending.follow(self._covered_copies() if copies else ())
+        if volume.move.id != self._move_id:
+            self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
+            sending.try_again()
+        if not copies:
+            if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
+                sending.newest, self._dirty = None, True
+                await sending.prune()
+            return math.inf
+        if self._dirty and trio.current_time() >= self._due_s:
+            self._due_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
+            try:
+                await self._mark()
+                self._mark_problem = ""
+            except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
+                self._mark_problem = words(error)
+        self._tell_copies()
+        return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
+
+    async def _mark(self) -> None:
+        await self._readable()
+        await self._sending.prune()
+        in_use, taken = self._in_use, clock.unix_ms()
+        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}"
+        await self.driver.mark(name)
+        self._sending.newest, self._dirty = Point(name, taken), in_use
+        self.changed.set()
+
+    def _tell_copies(self) -> None:
+        del self.report.copies[:]
+        self.report.copies.extend(self._sending.copies(self.clean))
+        for each in self.report.copies:
+            each.problem = each.problem or self._mark_problem
+            if each.problem and each.node_id == self.volume.move.node_id:
+                self.report.failed[self.volume.move.id] = each.problem
+
+    async def _measure(self) -> float:
+        """Notes whether it is full, for as long as it is mounted."""
+        if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
+            return math.inf
+        if (status := await space.measure(self.driver)) is not None:
+            self.report.full = space.is_full(status, self.volume.full)
+        return max(beat.due(MEASURE_S) - trio.current_time(), 0)
+
+    async def _rest(self) -> float:
+        """Unmounts it when it is not needed: every mount slows down the start of every container."""
+        if self._used_s is None or self._in_use or self._sending.busy:
+            return math.inf
+        idle_s = ATTACHED_IDLE_S if Can.ATTACH in capabilities(self.volume.storage) else IDLE_S
+        if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
+            return left_s
+        with contextlib.suppress(StorageFailure):  # somebody is looking at it on the host
+            await self.driver.unmount()
+        self._used_s = None
+        return math.inf
+
+    async def _release(self) -> float:
+        volume, sending = self.volume, self._sending
+        if self._has_users:
+            return LOOK_S
+        if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
+            if self._dirty or sending.newest is None:
+                if not is_incremental(volume.storage):
+                    await self.driver.unmount()
+                await self._mark()
+            sending.follow(self._covered_copies())
+            self._tell_copies()
+            self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
+            if not self._delivered:
+                return math.inf
+        sending.follow(())
+        if not sending.busy:
+            await self.replica.release(sending.newest.name if sending.newest else "")
+            self.report.released = True
+        return math.inf
+
+
+async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
+    """Waits until tasks may have the volume. Raises StorageFailure where it has a problem."""
+    began_s, told = trio.current_time(), False
+    while True:
+        role = host.roles.get(volume_id)
+        if isinstance(role, Primary) and role.report.problem:
+            raise (Missing if role.report.missing else StorageFailure)(role.report.problem)
+        if isinstance(role, Primary) and role.usable:
+            return role
+        if not told and trio.current_time() > began_s + 1:
+            told = True
+            waiting()
+        with trio.move_on_after(LOOK_S if role is not None else LOOK_S / 10):
+            await (role.changed.next if role is not None else trio.Event()).wait()
+
+
+@contextlib.asynccontextmanager
+async def visit(host: Host, volume_id: str) -> AsyncIterator[Driver]:
+    """Keeps a volume mounted and on this host."""
+    role = None
+    with trio.move_on_after(SOURCE_S_MAX):
+        role = await usable(host, volume_id)
+    if role is None:
+        raise StorageFailure("it is not ready on its host; `fairway volume why` says why")
+    with role.operation(), host.visited(volume_id):
+        yield await role.open()

@@ -1,0 +1,176 @@
+"""Keeps the copies of one volume up to date. Each copy has a sender of its own, so that none waits for another."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
+
+import grpc
+import trio
+
+from daemon.agent.volumes.role import Role, words
+from daemon.node.rpc.relay import begun, host_method, relay
+from proto.process.side_loops import innermost
+from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
+from spec.volumes.storage import full_name
+from storage.errors import StorageFailure
+from storage.replica import COPY_PREFIX
+
+logger = logging.getLogger(__name__)
+
+CHUNK_BYTES = 1 << 20
+CHUNKS_AHEAD_MAX = 2
+ANSWER_S_MAX = 20.0
+STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
+FAILURES_UNTOLD_MAX = 2
+BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
+_NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
+
+
+@dataclass(frozen=True)
+class Point:
+    name: str
+    taken_unix_ms: int
+
+
+@dataclass
+class _Sender:
+    told: VolumeCopy
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    has: Point | None = None
+    needs: set[str] | None = None  # points that it builds on or sends; None: not known yet
+    stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
+    busy: bool = False
+    failures: int = 0  # in a row
+    cramped: bool = False  # the copy had no room for the changes beside its last point
+
+
+class Sending:
+    """Sends `newest` whenever the role signals a change."""
+
+    def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
+        """`readable` makes the points readable; it is called under the role's lock."""
+        self.newest: Point | None = None
+        self._role = role
+        self._readable = readable
+        self._nursery = nursery
+        self._senders: dict[str, _Sender] = {}
+        self._inherited: set[str] | None = None  # points from before this role
+
+    def follow(self, copies: Collection[VolumeCopy]) -> None:
+        wanted = {each.id: each for each in copies}
+        for copy_id in self._senders.keys() - wanted.keys():
+            self._senders[copy_id].scope.cancel()
+        for copy_id in sorted(wanted.keys() - self._senders.keys()):
+            self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=wanted[copy_id].node_id))
+            self._nursery.start_soon(self._run, self._senders[copy_id])
+        for copy_id, copy in wanted.items():
+            sender = self._senders[copy_id]
+            if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
+                sender.has, sender.told.taken_unix_ms = None, 0
+                self._role.changed.set()
+            sender.stored_unix_ms = copy.taken_unix_ms
+
+    def try_again(self) -> None:
+        """Forgets failures: the target of a move may just have come back from a reboot."""
+        for each in self._senders.values():
+            each.failures, each.told.problem = 0, ""
+
+    @property
+    def busy(self) -> bool:
+        return any(each.busy for each in self._senders.values())
+
+    def copies(self, clean: bool) -> list[VolumeCopy]:
+        """`clean`: nothing was written since the newest point."""
+        for each in self._senders.values():
+            each.told.current = clean and each.has is not None and each.has == self.newest
+        return [each.told for each in self._senders.values()]
+
+    async def prune(self) -> None:
+        """Deletes the points that no copy builds on."""
+        driver = self._role.driver
+        points = await driver.points()
+        if self._inherited is None:
+            self._inherited = {*points}
+        self._role.note_snapshots(points)
+        kept = {*self._role.report.unknown_snapshots, *(each.id for each in self._role.volume.snapshots)}
+        kept |= self._role.pinned
+        for each in self._senders.values():
+            kept |= self._inherited if each.needs is None else each.needs
+        await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))
+
+    async def _run(self, sender: _Sender) -> None:
+        role = self._role
+        with sender.scope:
+            while True:
+                while self.newest in (None, sender.has):
+                    await role.changed.next.wait()
+                try:
+                    await self._update(sender)
+                    sender.failures, sender.told.problem, sender.cramped = 0, "", False
+                except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
+                    error = innermost(errors)
+                    sender.failures += 1
+                    sender.cramped = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
+                    if sender.failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
+                        sender.told.problem = words(error)
+                        logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
+                sender.busy = False
+                role.changed.set()
+                with trio.move_on_after(min(BACK_OFF_S * sender.failures, BACK_OFF_S_MAX)):
+                    while sender.failures:
+                        await role.changed.next.wait()
+        del self._senders[sender.told.id]
+        role.changed.set()
+
+    async def _update(self, sender: _Sender) -> None:
+        role = self._role
+        node = role.host.view.node(sender.told.node_id)
+        if node is None:
+            raise StorageFailure("its host is not in the cluster")
+        channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
+        there: ListPointsReply = await relay(channel, host_method("ListPoints"), self._header(), timeout=ANSWER_S_MAX)
+        async with role.lock:
+            if (point := self.newest) is None:
+                return
+            sender.busy = True
+            await self._readable()
+            here = {*await role.driver.points()}
+            common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
+            parent = max((name for name in common if name != point.name and not sender.cramped), default="")
+            sender.needs = {parent, point.name}
+        has = {*there.points}
+        if there.newest != point.name:
+            await self._send(channel, self._header(point.name, parent))
+            has = has if parent else set()
+        sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms
+        for snapshot in role.volume.snapshots:
+            if snapshot.id in here - has and not snapshot.discard:
+                await self._send(channel, self._header(snapshot.id, point.name, snapshot=True))
+        sender.has = point
+
+    def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:
+        role = self._role
+        return CopyHeader(volume_id=role.id, claim=role.report.claim, point=point, parent=parent, snapshot=snapshot)
+
+    async def _send(self, channel: grpc.aio.Channel, header: CopyHeader) -> None:
+        put, get = trio.open_memory_channel[WriteCopyRequest | None](CHUNKS_AHEAD_MAX)
+
+        async def read(stalled: trio.CancelScope) -> None:
+            async with self._role.driver.sending(header.point, header.parent) as program:
+                while data := await program.receive_some(CHUNK_BYTES):
+                    await put.send(WriteCopyRequest(data=bytes(data)))
+                    stalled.relative_deadline = STALLED_S_MAX
+            await put.send(WriteCopyRequest(end=True))  # only now: the program has succeeded
+            await put.send(None)
+
+        try:
+            with trio.move_on_after(STALLED_S_MAX) as stalled:
+                async with self._role.host.transfers, trio.open_nursery() as nursery:
+                    nursery.start_soon(read, stalled)
+                    await relay(channel, host_method("WriteCopy"), begun(WriteCopyRequest(start=header), get.receive))
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None
+        if stalled.cancelled_caught:
+            raise StorageFailure(f"the transfer made no progress for {STALLED_S_MAX:.0f} s")

@@ -1,0 +1,235 @@
+"""What this host does for one volume under one claim. `Copy` is here; `Primary` is in primary.py."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections import Counter
+from collections.abc import AsyncIterable, Callable, Collection, Iterator
+from dataclasses import dataclass, field
+from functools import cached_property
+
+import grpc
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.agent.volumes.disks import Disks
+from daemon.agent.volumes.promises import Promises
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
+from daemon.node.rpc.peers import Peers
+from daemon.state.claims import copy_on
+from proto.objects_pb2 import Volume
+from proto.process import clock
+from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
+from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name
+from storage.drivers.driver import Driver
+from storage.errors import StorageFailure
+from storage.holds import Hold, Holds
+from storage.replica import COPY_PREFIX, Missing, Replica
+
+logger = logging.getLogger(__name__)
+
+RETRY_S = 2.0
+ABSENT_S = 10.0  # between two looks for a copy that is not there
+STEPS_AT_ONCE_MAX = 16
+TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones hold up no other
+EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
+
+
+def words(error: BaseException) -> str:
+    if not isinstance(error, EXPECTED):
+        logger.error("unexpected failure of a volume", exc_info=error)
+    return (error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)) or type(error).__name__
+
+
+class Signal:
+    """Wakes all who wait."""
+
+    def __init__(self) -> None:
+        self.next = trio.Event()
+
+    def set(self) -> None:
+        self.next.set()
+        self.next = trio.Event()
+
+
+@dataclass
+class Host:
+    """What all roles of a host share."""
+
+    node_id: str
+    view: HostView
+    reports: Reports
+    peers: Peers
+    disks: Disks
+    holds: Holds
+    has_task: Callable[[str], bool]  # whether something of it may still be here
+    promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
+    roles: dict[str, Role] = field(default_factory=dict)
+    visits: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
+    steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))
+    transfers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(TRANSFERS_AT_ONCE_MAX))
+
+    @contextlib.contextmanager
+    def visited(self, volume_id: str) -> Iterator[None]:
+        self.visits[volume_id] += 1
+        try:
+            yield
+        finally:
+            self.visits -= Counter([volume_id])
+
+
+class Role:
+    """Takes steps until `scope` is cancelled. This one, of a volume that is no longer here, takes none."""
+
+    def __init__(self, host: Host, volume: Volume) -> None:
+        self.host = host
+        self.volume = volume
+        self.id = volume.meta.id
+        self.report = VolumeReport(volume_id=self.id, claim=volume.claim.number)
+        self.scope = trio.CancelScope()
+        self.changed = Signal()
+        self.lock = trio.Lock()  # around the driver
+        self.pinned: set[str] = set()  # points that a backup reads
+        self._operations: set[trio.CancelScope] = set()
+
+    @property
+    def pool(self) -> str:
+        return self.volume.pool
+
+    @cached_property
+    def _replica(self) -> Replica:
+        driver = self.host.disks.driver(self.volume, self.pool)
+        self.hold.mounts = [*map(str, driver.mounts)]
+        return Replica(driver)
+
+    @property
+    def replica(self) -> Replica:
+        self._replica.driver.volume = self.volume
+        return self._replica
+
+    @property
+    def driver(self) -> Driver:
+        return self.replica.driver
+
+    @property
+    def hold(self) -> Hold:
+        return self.host.holds.setdefault(self.id, Hold())
+
+    async def step(self) -> float:
+        """Returns the seconds until the next one, if nothing changes before."""
+        return math.inf
+
+    async def run(self) -> None:
+        while True:
+            changed = self.changed.next
+            try:
+                async with self.lock:
+                    wait_s = math.inf if self.volume.search.restored else await self.step()
+            except Exception as error:
+                if (problem := words(error)) != self.report.problem:
+                    logger.warning("volume %s: %s", full_name(self.volume), problem)
+                self.report.problem, self.report.missing = problem, isinstance(error, Missing)
+                self.tell()
+                await trio.sleep(RETRY_S)
+                continue
+            self.tell()
+            with trio.move_on_after(wait_s):
+                await changed.wait()
+
+    def note_snapshots(self, points: Collection[str]) -> None:
+        """Reports those that the cluster does not know, as after a restore. It adds them to the volume again."""
+        known = {self.volume.source.snapshot.id, *(each.id for each in self.volume.snapshots)}
+        self.report.unknown_snapshots[:] = sorted(
+            each for each in {*points} - known if not each.startswith(COPY_PREFIX)
+        )
+
+    def tell(self) -> None:
+        self.host.reports.volume(self.report)
+
+    @contextlib.contextmanager
+    def operation(self) -> Iterator[None]:
+        """Of others than `run`. It fails when the role or its lease ends: open files outlive the fence's unmount."""
+        with trio.CancelScope() as scope:
+            self._operations.add(scope)
+            self.limit_operations()
+            try:
+                if self.scope.cancel_called:
+                    scope.cancel()
+                yield
+            finally:
+                self._operations.discard(scope)
+                self.changed.set()
+        if scope.cancelled_caught:
+            raise StorageFailure("its claim has ended")
+
+    def limit_operations(self) -> None:
+        if self._operations and (until_s := self.hold.until_s) is not None:
+            for scope in self._operations:
+                scope.relative_deadline = max(until_s - clock.boot_s(), 0)
+
+    async def end_operations(self) -> None:
+        for scope in self._operations:
+            scope.cancel()
+        while self._operations:
+            await self.changed.next.wait()
+
+
+class Copy(Role):
+    @property
+    def _entry(self) -> VolumeCopy:
+        entry = copy_on(self.volume, self.host.node_id)
+        assert entry is not None
+        return entry
+
+    @property
+    def pool(self) -> str:
+        return self._entry.pool
+
+    async def _become_copy(self) -> None:
+        if await self.replica.become_copy():
+            self.host.disks.set_aside_count += 1
+
+    async def step(self) -> float:
+        if self._entry.discard and not self.report.discarded:
+            self.host.disks.check(self.pool)
+            if driver_of(self.volume.storage) in (LOCAL, IMAGE):  # a restored backup may take the primary for a copy
+                await self._become_copy()
+            await self.replica.delete()
+            self.report.discarded = self._entry.id
+        elif self.volume.storage.copies and not self._entry.discard:
+            return await self._check_age()
+        return math.inf
+
+    async def _check_age(self) -> float:
+        """Corrects the cluster if this copy is older than it thinks, or gone, or is back with its disk."""
+        entry, taken = self._entry, (await self.replica.record()).taken_unix_ms
+        del self.report.copies[:]
+        if taken < entry.taken_unix_ms or (taken and not entry.taken_unix_ms):
+            self.report.copies.add(id=entry.id, taken_unix_ms=taken)
+            self.host.reports.forget_volume(self.id)  # it may have said the same before
+        return math.inf if taken else ABSENT_S
+
+    async def points(self) -> ListPointsReply:
+        await self.end_operations()  # the sender has given up on them
+        with self.operation():
+            async with self.lock:
+                await self._prepare()
+                return ListPointsReply(points=await self.driver.points(), newest=await self.replica.newest())
+
+    async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes]) -> None:
+        with self.operation():
+            async with self.lock:
+                await self._prepare()
+                await self.replica.receive(header, stream, [each.id for each in self.volume.snapshots])
+
+    async def _prepare(self) -> None:
+        if self.volume.search.restored:
+            raise StorageFailure(SEARCHING)
+        if self._entry.discard:
+            raise StorageFailure("its copy there is being removed")
+        self.host.disks.check(self.pool)
+        await self._become_copy()
+        self.host.holds.save()

@@ -1,0 +1,110 @@
+"""What other hosts ask of the volumes here: copies, imports and exports."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import trio
+
+from daemon.agent.volumes.presence import Presence
+from daemon.agent.volumes.primary import LOOK_S, visit
+from daemon.agent.volumes.role import Copy, Host
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Receive, Send
+from proto import storage_pb2 as messages
+from proto.formats.tar_out import Packing
+from proto.process import clock
+from proto.rules.copy_rules import CopyRefused
+from storage import population
+from storage.errors import NoSpace, StorageFailure
+from storage.mount_sources import checked_folder
+
+NEWS_S_MAX = 5.0  # the caller may have heard of a change before this host
+
+
+class VolumeServing:
+    def __init__(self, host: Host, presence: Presence) -> None:
+        self._host = host
+        self._presence = presence
+
+    def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
+        given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
+        return messages.PromiseReply(volume_ids=given)
+
+    async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:
+        with _refusing():
+            return await (await self._copy(header, node_id)).points()
+
+    async def write_copy(self, receive: Receive, node_id: str) -> messages.WriteCopyReply:
+        first: messages.WriteCopyRequest | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of a copy must contain the volume")
+
+        async def stream() -> AsyncIterator[bytes]:
+            while (message := await receive()) is not None:
+                if message.end:
+                    return
+                yield message.data
+            raise StorageFailure("the stream broke off")
+
+        with _refusing():
+            async with contextlib.aclosing(stream()) as data:  # type: ignore[type-var]
+                await (await self._copy(first.start, node_id)).receive(first.start, data)
+        return messages.WriteCopyReply()
+
+    async def _copy(self, header: messages.CopyHeader, node_id: str) -> Copy:
+        """Only the host with the present claim writes to a copy."""
+        with trio.move_on_after(NEWS_S_MAX if header.claim else 0):
+            while True:
+                role = self._host.roles.get(header.volume_id)
+                if isinstance(role, Copy) and (role.volume.node_id, role.report.claim) == (node_id, header.claim):
+                    return role
+                await trio.sleep(LOOK_S / 4)
+        raise Refused("this host keeps no copy for that claim", Kind.NOT_POSSIBLE)
+
+    @contextlib.asynccontextmanager
+    async def files(self, volume_id: str, snapshot_id: str = "") -> AsyncIterator[Path]:
+        """The folder of a volume, which does not move meanwhile. Raises StorageFailure."""
+        volume = None
+        with trio.move_on_after(NEWS_S_MAX if volume_id else 0):
+            while (volume := self._host.view.volume(volume_id)) is None:  # noqa: ASYNC110 only after a change
+                await trio.sleep(LOOK_S / 4)
+        if volume is None:
+            raise StorageFailure("it is not on this host")
+        if volume.HasField("claim"):
+            async with visit(self._host, volume_id) as driver:
+                if snapshot_id and snapshot_id not in await driver.points():
+                    raise StorageFailure("this snapshot cannot be exported; clone it and export the clone")
+                yield driver.data_at(snapshot_id) if snapshot_id else driver.data
+        else:
+            with self._host.visited(volume_id):
+                yield await self._presence.folder(volume)
+
+    def visitors(self, volume_id: str) -> int:
+        """How many imports, exports and clones have the volume open."""
+        return self._host.visits[volume_id]
+
+    async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
+        with _refusing():
+            async with self.files(request.volume, request.snapshot) as path:
+                await trio.to_thread.run_sync(checked_folder, path)
+                if not request.snapshot:
+                    await trio.to_thread.run_sync(population.finish, path)
+                top = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+                packing = Packing(exact=True)
+                with contextlib.closing(packing.pack(top, ".")) as chunks:
+                    while data := await trio.to_thread.run_sync(next, chunks, b""):
+                        await send(messages.ExportVolumeReply(data=data))
+                if packing.warnings:
+                    await send(messages.ExportVolumeReply(warnings=packing.warnings))
+
+
+@contextlib.contextmanager
+def _refusing() -> Iterator[None]:
+    try:
+        yield
+    except (StorageFailure, CopyRefused, OSError) as error:
+        raise Refused(str(error), Kind.EXHAUSTED if isinstance(error, NoSpace) else Kind.NOT_POSSIBLE) from error

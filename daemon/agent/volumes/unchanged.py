@@ -1,0 +1,32 @@
+"""Tells the leader which volumes here still are what they began with: when this host is lost, they can be made again on
+another one."""
+
+from __future__ import annotations
+
+import logging
+
+from daemon.agent.reports import Reports
+from daemon.node.host.view import HostView
+from daemon.state.volumes import uses
+from proto.process import beat
+from spec.zones import is_kept
+from storage.errors import StorageFailure
+from storage.volumes import LocalVolumes
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 5.0  # an edit that the app made later than this before its host was lost stays on that host
+
+
+async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
+    """Until cancelled."""
+    while True:
+        try:
+            kept = [task for task in view.tasks if is_kept(task.spec)]  # which go on writing on a host that is lost
+            plain = (volume for volume in view.volumes if not volume.discard and not volume.HasField("claim"))
+            own = sorted(volume.meta.id for volume in plain if not any(uses(task, volume) for task in kept))
+            reports.volumes_unchanged(list(await volumes.unchanged(own)) if own else [])
+        except (StorageFailure, OSError) as error:
+            logger.warning("whether volumes here have changed is not known: %s", error)
+            reports.volumes_unchanged([])
+        await beat.sleep(LOOK_S)

@@ -1,0 +1,29 @@
+"""How full the volumes are that this host has mounted."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.agent.usage.samples import VolumeSample
+from daemon.agent.volumes import space
+from daemon.agent.volumes.primary import Primary
+from daemon.agent.volumes.role import Host
+from daemon.node.host.disk_space import used_and_whole_bytes
+from spec.volumes.storage import Can, capabilities
+
+
+async def sample_volumes(host: Host) -> list[VolumeSample]:
+    """Leaves out those that do not answer in time."""
+    found: list[VolumeSample] = []
+
+    async def measure(role: Primary) -> None:
+        if (status := await space.measure(role.driver)) is not None:
+            (used, whole), meta = used_and_whole_bytes(status), role.volume.meta
+            names = meta.id, meta.tenant or "default", role.volume.app, meta.name
+            found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail))
+
+    async with trio.open_nursery() as nursery:
+        for role in host.roles.values():
+            if isinstance(role, Primary) and role.mounted and Can.GROW in capabilities(role.volume.storage):
+                nursery.start_soon(measure, role)
+    return sorted(found, key=lambda each: each.volume_id)

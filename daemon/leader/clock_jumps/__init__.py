@@ -1,0 +1,1 @@
+"""Corrects stored times after the leader's clock has gone back."""

@@ -1,0 +1,26 @@
+"""Has stored times corrected when a leader takes office, and when its clock goes back."""
+
+from __future__ import annotations
+
+import math
+
+from daemon.leader.clock_jumps.plan import SKEW_MS_MAX, plan_correction
+from daemon.leader.writer import Writer
+from proto.process import clock
+
+
+class ClockJumps:
+    def __init__(self, writer: Writer) -> None:
+        self._writer = writer
+        self._offset_s = math.inf  # of the time of day from the monotonic clock: the largest since the last correction
+
+    async def work(self) -> float | None:
+        offset_s = clock.unix_s() - clock.monotonic_s()
+        if offset_s > self._offset_s - SKEW_MS_MAX / 1000:
+            self._offset_s = max(offset_s, self._offset_s)
+            return None
+        if len(plan_correction(self._writer.store, clock.unix_ms())):
+            await self._writer.carry_out(plan_correction)
+            return 0.0
+        self._offset_s = offset_s
+        return None

@@ -1,0 +1,80 @@
+"""Corrects stored times that lie in the future because the leader's clock went back. Pure.
+
+Waits are stored as times of day. Uncorrected, each of them would last as much longer as the clock went back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from google.protobuf.message import Message
+
+from daemon.leader.orchestration.services.job_runs import schedule_of
+from daemon.state.draft import Draft
+from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance
+from proto.rules.cron import CHANGE_MAX
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+SKEW_MS_MAX = 5_000  # a smaller difference is waited out
+REPEAT_MS_MIN = 300_000  # no schedule repeats its starts for a smaller one
+
+# Times of the leader's clock that waits are counted from, or that they end at.
+_TIMES: Mapping[type[Message], Sequence[str]] = {
+    objects.Cluster: ("encryption.sending_since_unix_ms", "rebalancing.moved_unix_ms", "rebalancing.given_up.unix_ms"),
+    objects.Node: ("state_since_unix_ms", "conditions.since_unix_ms"),
+    objects.Service: (
+        "rollout.started_unix_ms",
+        "rollout.settled_unix_ms",
+        "traffic.switched_unix_ms",
+        "autoscaling.changed_unix_ms",
+        "runs.started_unix_ms",
+    ),
+    objects.Task: ("meta.updated_unix_ms",),
+    objects.Volume: ("failure.unix_ms",),
+    Maintenance: ("hosts.steps.started_unix_ms", "hosts.ended_unix_ms", "hosts.blocked_since_unix_ms"),
+}
+
+
+def plan_correction(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    """As much as fits into one transaction. Each wait begins again."""
+    draft = Draft(store, now_unix_ms, str)
+    for kind, paths in _TIMES.items():
+        stored: Any
+        for stored in _ahead(store, now_unix_ms) if kind is objects.Task else store.table(kind):
+            if draft.full:
+                return draft.builder()
+            if any(getattr(part, name) > now_unix_ms + SKEW_MS_MAX for part, name in _fields(stored, paths)):
+                for part, name in _fields(draft.edit(stored), paths):
+                    if getattr(part, name) > now_unix_ms:
+                        setattr(part, name, now_unix_ms)
+                if kind is objects.Task and stored.not_before_unix_ms:
+                    draft.edit(stored).not_before_unix_ms -= stored.meta.updated_unix_ms - now_unix_ms
+            if kind is objects.Service and _is_scheduled_too_far(stored, now_unix_ms):
+                draft.edit(stored).scheduled_to_unix_ms = 0
+    return draft.builder()
+
+
+def _ahead(store: Store, now_unix_ms: int) -> list[objects.Task]:
+    """Every new leader asks, and `_fields` would take ten times as long."""
+    return [task for task in store.table(objects.Task) if task.meta.updated_unix_ms > now_unix_ms + SKEW_MS_MAX]
+
+
+def _fields(stored: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
+    for path in paths:
+        *steps, name = path.split(".")
+        parts: list[Any] = [stored]
+        for step in steps:
+            found = [getattr(part, step) for part in parts]
+            parts = [each for one in found for each in ([one] if isinstance(one, Message) else one)]
+        yield from ((part, name) for part in parts)
+
+
+def _is_scheduled_too_far(service: objects.Service, now_unix_ms: int) -> bool:
+    """As in cron(8), a start at a fixed hour is repeated only after a change of more than three hours."""
+    ahead_ms = service.scheduled_to_unix_ms - now_unix_ms
+    if ahead_ms <= REPEAT_MS_MIN or (cron := schedule_of(service)) is None:
+        return False
+    return cron.by_time or ahead_ms > CHANGE_MAX.total_seconds() * 1000

@@ -1,0 +1,142 @@
+"""What the handlers of the API share: this host's part in the cluster, as long as it has one."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.leader.leadership import Leadership, Leading
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, NotLeading, Refused
+from daemon.node.identity.identity import Identity
+from daemon.node.rpc.errors import NO_LEADER
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.relay import host_method, relay
+from daemon.node.rpc.service import Receive, Send
+from proto import objects_pb2 as objects
+from proto.host_pb2 import RaftMember, ReadRaftRequest
+from proto.host_pb2_grpc import HostStub
+from proto.process.grpc_trio import call
+from proto.rules.callers import rule_of
+from raft.errors import NotServed
+from raft.member import Member
+from raft.store import Store
+
+READ_TIMEOUT_S = 5.0
+CATCH_UP_S_MAX = 2.0
+SILENT_S_MAX = 8.0  # until a daemon that restarts or has stalled is back
+
+
+@dataclass(frozen=True)
+class VoterContext:
+    """A host that takes part in consensus."""
+
+    config: Config
+    identity: Identity
+    member: Member
+    leadership: Leadership
+    peers: Peers
+    leader: Callable[[], Leader | None]
+    under_experiment: set[str] = field(default_factory=set)  # ids of services; see daemon/operations/chaos/
+
+    @property
+    def store(self) -> Store:
+        return self.member.store
+
+    @property
+    def has_vote(self) -> bool:
+        return self.identity.node_id in self.member.status().voters
+
+    def leading(self) -> Leading:
+        """The leader's services. Raises Refused where this host does not lead."""
+        current = self.leadership.current
+        if current is None:
+            raise NotLeading(NO_LEADER)
+        return current
+
+    async def serve_own_session(self, receive: Receive, send: Send) -> None:
+        """The leader's end of the session with its own host. Raises Refused."""
+        await self.leading().sessions.serve(self.identity.node_id, receive, send)
+
+    async def current_store(self) -> Store:
+        """The store with all that was committed before this call. Raises Refused without a majority."""
+        try:
+            await self.member.read_barrier(READ_TIMEOUT_S)
+        except NotServed as error:
+            raise NotLeading(NO_LEADER) from error
+        return self.store
+
+    async def is_up_to_date(self) -> bool:
+        """Whether `store` holds all that was committed before this call, so that this host can answer without leading.
+
+        Raises Refused where it leads, and no majority confirms that."""
+        if self.leadership.current is not None:
+            await self.current_store()
+            return True
+        leader, own = self.leader(), self.identity.node_id
+        if leader is None or leader.node_id == own or not self.has_vote:
+            return False
+        stub = self.peers.host(leader.node_id, leader.address, leader.api_port)
+        with trio.move_on_after(CATCH_UP_S_MAX):
+            try:
+                seen: RaftMember = await call(stub.ReadRaft(ReadRaftRequest()))  # type: ignore[arg-type]
+            except grpc.aio.AioRpcError:
+                return False
+            if seen.role != "leader" or not seen.quorum:
+                return False
+            await self.store.changed(seen.applied_revision - 1)
+            return True
+        return False
+
+    def node_name(self, node_id: str) -> str:
+        """As people know it; the id where there is no such node."""
+        node = self.store.get(objects.Node, node_id)
+        return node.meta.name if node is not None else node_id
+
+    def node(self, node_id: str) -> objects.Node:
+        """A node that must answer for a task of its own. Raises Refused where it is down or unknown."""
+        node = self.store.get(objects.Node, node_id)
+        if node is None:
+            raise Refused("the task has no host", Kind.NOT_POSSIBLE)
+        if node.state != objects.NODE_STATE_READY:
+            word = "silent" if node.state == objects.NODE_STATE_SILENT else "down"
+            raise Refused(f"host {node.meta.name} is {word}; it cannot be asked", Kind.UNAVAILABLE)
+        return node
+
+    async def pass_on(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
+        """Calls a method of the host-to-host service of a task's node, as `relay` does. A call without a timeout waits
+        for a node that is silent. Raises Refused, AioRpcError."""
+        if "timeout" not in options:
+            await self._wait_while_silent(node_id)
+        node = self.node(node_id)
+        channel = self.peers.channel(node.meta.id, node.address, node.api_port)
+        # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
+        # the host's restart, any call would fail at once.
+        if rule_of(host_method(method).path).changes or channel.get_state() != grpc.ChannelConnectivity.READY:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                wait_s = self.peers.reconnect_s_max(node.meta.id, node.address)
+                read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=wait_s, wait_for_ready=True)
+                await call(read)  # type: ignore[arg-type]
+        return await relay(channel, host_method(method), asked, send, **options)
+
+    async def _wait_while_silent(self, node_id: str) -> None:
+        with trio.move_on_after(SILENT_S_MAX):
+            while (node := self.store.get(objects.Node, node_id)) and node.state == objects.NODE_STATE_SILENT:
+                await self.store.changed(self.store.revision)
+
+    def host(self, node: objects.Node) -> HostStub:
+        """The host-to-host service of a node."""
+        return self.peers.host(node.meta.id, node.address, node.api_port)
+
+
+def require_voter(voter: VoterContext | None) -> VoterContext:
+    """Raises Refused on a worker."""
+    if voter is None:
+        raise Refused("this host takes no part in consensus and never leads", Kind.NOT_POSSIBLE)
+    return voter

@@ -1,0 +1,446 @@
+"""What each host has to know of the cluster, complete or as changes. Pure.
+
+The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts, and
+distribution/ decides who gets which endpoints. A host's own part is the tasks that it has not reported gone, the names
+of those whose logs it is to keep, and the volumes that it holds. Items are compared with those sent before:
+a change of the store that hosts have no use for wakes up nobody.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import cast
+
+from google.protobuf.message import Message
+
+from daemon.leader.planner_names import DISTRIBUTION
+from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
+from daemon.state.export_permission import has_export
+from daemon.state.images import IMAGES_LABEL, digests_of, next_images
+from daemon.state.imports import concerns_imports, region_items
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.site_rules import is_any_stretched
+from daemon.state.task_spec import with_spec
+from daemon.state.tasks import gone, resumable
+from daemon.state.unused_data import UNUSED_DATA
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostItem, HostState
+from proto.process.fault_boundary import FaultBoundary
+from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
+from raft.store import Change, ChangeBatch, Store
+from spec.http.service import INGRESS_LABEL
+
+# The store's own object, or digests of images, of which an own item is made when it is sent.
+Source = objects.Task | objects.Volume | list[str]
+OwnItem = tuple[str, Source | None, str]  # key, None where there is none any more, node id
+HOLDERS_TOLD_MAX = 16  # of an image, besides the voters; hosts find further sources among each other
+
+
+@dataclass(frozen=True)
+class Deltas:
+    """Changes up to one revision: for every host, and for those that have their own."""
+
+    common: HostState
+    per_node: dict[str, HostState] = field(default_factory=dict)
+    before: dict[str, HostItem] = field(default_factory=dict)  # the common items that were replaced or removed
+
+
+class HostStates:
+    """Follows `store` by change batches. It keeps no messages of its own: each would take kilobytes."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.revision = store.revision
+        self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
+        self._rederive: set[str] = set()  # ids of the services whose endpoints are derived again because of a fault
+        self._common: dict[str, bytes] = {}  # serialised
+        self._own: dict[str, dict[str, Source]] = {}  # by node id
+        self._holder: dict[str, str] = {}  # key of an own item -> node id
+        self._of_regions = list(region_items(store))  # keys
+        self._partial, self._stretched = partial_by_default(store), is_any_stretched(store)
+        self._common.update((key, _serialised(item)) for key, item in self._all_common())
+        for own in self._all_own():
+            self._set_own(*own)
+
+    def common_items(self) -> Iterable[HostItem]:
+        return map(HostItem.FromString, self._common.values())
+
+    def common_item(self, key: str) -> HostItem | None:
+        return HostItem.FromString(self._common[key]) if key in self._common else None
+
+    def own_items(self, node_id: str) -> list[HostItem]:
+        return [_own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
+
+    def task_ids(self, node_id: str) -> list[str]:
+        """Of those that the host is told of."""
+        return [key.removeprefix("task/") for key in self._own.get(node_id, ()) if key.startswith("task/")]
+
+    def task(self, node_id: str, task_id: str) -> objects.Task | None:
+        return cast(objects.Task | None, self._own.get(node_id, {}).get(f"task/{task_id}"))
+
+    def complete(self, node_id: str) -> HostState:
+        """All that one host may have to know: with every endpoint."""
+        state = HostState(complete=True, revision=self.revision, put=self.common_items(), names_logs=True)
+        state.put.extend(self.own_items(node_id))
+        return state
+
+    def advance(self, batch: ChangeBatch) -> Deltas:
+        """Takes a batch in; only what differs from what hosts know already. The store must stand at the
+        batch's revision or beyond: derived items are made of what it holds now."""
+        self.revision = max(self.revision, batch.revision)
+        deltas = Deltas(HostState(revision=self.revision))
+        for key, item in self._derived(batch).items():
+            self._set_common(deltas, key, item)
+        for own in self._owned(batch):
+            for node_id, put in self._set_own(*own):
+                state = deltas.per_node.setdefault(node_id, HostState(revision=self.revision))
+                if put is None:
+                    state.removed_keys.append(own[0])
+                else:
+                    state.put.append(_own_item(own[0], put))
+        return deltas
+
+    def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
+        """Own items that a batch may have changed, each once."""
+        if batch.resync:
+            found = [*((key, None, "") for key in self._holder), *self._all_own()]
+        else:
+            found = [own for change in batch.changes for own in self._own_of(change)]
+        return {own[0]: own for own in found}.values()
+
+    def _own_of(self, change: Change) -> list[OwnItem]:
+        """Own items that a change may have changed."""
+        if change.table == "tasks":
+            return self._task_items(change.id, self._store.get(objects.Task, change.id))
+        if change.table == "services" and _images_of(change.before) != _images_of(change.after):
+            tasks = self._store.table(objects.Task).by("service", change.id)
+            return [own for task in tasks for own in self._task_items(task.meta.id, task)]
+        if change.table == "volumes":
+            now = _volume_items(self._store.get(objects.Volume, change.id))
+            past = (cast(objects.Volume | None, each) for each in (change.before, change.after))
+            left = {key for each in past for key, _, _ in _volume_items(each)} - {key for key, _, _ in now}
+            return [*((key, None, "") for key in sorted(left)), *now]
+        return []
+
+    def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
+        """Common items that a batch may have changed; None where there is none any more."""
+        seen: dict[str, HostItem | None] = {}
+        before = self._partial, self._stretched
+        self._partial, self._stretched = partial_by_default(self._store), is_any_stretched(self._store)
+        if batch.resync:
+            seen.update(dict.fromkeys(self._common))
+            seen.update(self._all_common())
+        elif before != (self._partial, self._stretched):
+            seen.update((item.key, item) for item in _node_items(self._store))
+        for change in batch.changes:
+            seen.update(self._common_of(change))
+        while self._rederive:
+            for task_id in self._store.table(objects.Task).ids_by("service", self._rederive.pop()):
+                seen[f"endpoint/{task_id}"] = self._endpoint(task_id)
+        if batch.resync or concerns_imports(batch):
+            items = region_items(self._store)
+            seen.update({**dict.fromkeys(self._of_regions), **items})
+            self._of_regions = list(items)
+        return seen
+
+    def _common_of(self, change: Change) -> dict[str, HostItem | None]:
+        store, identifier = self._store, change.id
+        items = _plain_items(change.table, identifier, store)
+        match change.table:
+            case "tasks":
+                return {f"endpoint/{identifier}": self._endpoint(identifier)}
+            case "services":
+                return self._common_of_service(change)
+            case "networks":
+                of_app = cast(objects.Network, change.after or change.before)
+                for service in store.table(objects.Service).by("app", (of_app.meta.tenant, of_app.app)):
+                    items[f"frontend/{service.meta.id}"] = self._frontend(service.meta.id)
+            case "nodes":
+                return self._common_of_node(change)
+            case "clusters" | "tenants":  # which decide what may be exported
+                for service in store.table(objects.Service).where(has_export):
+                    items[f"frontend/{service.meta.id}"] = self._frontend(service.meta.id)
+                if change.table == "tenants":
+                    items[f"tenant/{identifier}"] = _tenant_item(store.get(objects.Tenant, identifier))
+            case "volumes":
+                return {f"sought/{identifier}": _sought_item(store.get(objects.Volume, identifier))}
+            case "leases":
+                lease = store.get(objects.Lease, identifier)
+                return _floating_items(identifier, lease)
+        return items
+
+    def _common_of_service(self, change: Change) -> dict[str, HostItem | None]:
+        service = self._store.get(objects.Service, change.id)
+        items: dict[str, HostItem | None] = {f"frontend/{change.id}": self._frontend(change.id)}
+        items[f"alerts/{change.id}"] = _alerts_item(service)
+        if self._endpoints.faults:
+            self._rederive.add(change.id)
+        before, after = cast(objects.Service | None, change.before), cast(objects.Service | None, change.after)
+        if before is not None and after is not None and _as_traffic_goes(before) != _as_traffic_goes(after):
+            for task in self._store.table(objects.Task).by("service", change.id):
+                items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
+        return items
+
+    def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
+        node = self._store.get(objects.Node, change.id)
+        items = {f"node/{change.id}": _node_item(node, self._partial, self._stretched) if node is not None else None}
+        before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
+        if _has_vote(before) != _has_vote(after):
+            for image in self._store.table(objects.Image):
+                items |= _plain_items("images", image.meta.id, self._store)
+        if before is None or after is None or _as_endpoints_see(before) != _as_endpoints_see(after):
+            for task in self._store.table(objects.Task).by("node", change.id):
+                items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
+        return items
+
+    def _all_common(self) -> Iterator[tuple[str, HostItem]]:
+        store = self._store
+        leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
+        for item in itertools.chain(
+            (_plain_item(store, kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
+            _node_items(store),
+            map(_tenant_item, store.table(objects.Tenant)),
+            (self._frontend(service.meta.id) for service in store.table(objects.Service)),
+            map(_alerts_item, store.table(objects.Service)),
+            (self._endpoint(task.meta.id) for task in store.table(objects.Task)),
+            region_items(store).values(),
+            map(_sought_item, store.table(objects.Volume)),
+            (item for lease in leases for item in _floating_items(lease.meta.id, lease).values()),
+        ):
+            if item is not None:
+                yield item.key, item
+
+    def _all_own(self) -> Iterator[OwnItem]:
+        for task in self._store.table(objects.Task):
+            yield from self._task_items(task.meta.id, task)
+        for volume in self._store.table(objects.Volume):
+            yield from _volume_items(volume)
+
+    def _frontend(self, service_id: str) -> HostItem | None:
+        failed = service_id in self._frontends.faults
+        item = self._frontends.run(service_id, _frontend_item, self._store, service_id)
+        if failed != (service_id in self._frontends.faults):
+            self._rederive.add(service_id)
+        return item
+
+    def _endpoint(self, task_id: str) -> HostItem | None:
+        """A service without its frontend has no endpoints either: hosts would not know its policy."""
+        task = self._store.get(objects.Task, task_id)
+        withheld = task is not None and task.service_id in self._frontends.faults
+        return self._endpoints.run(task_id, _endpoint_item, self._store, None if withheld else task)
+
+    def _task_items(self, task_id: str, task: objects.Task | None) -> list[OwnItem]:
+        """The task itself while something of it is on its host, its log for as long as it is remembered, and the
+        images that its successor will need."""
+        key, log_key, ahead_key = f"task/{task_id}", f"log/{task_id}", f"ahead/{task_id}"
+        if task is None or not task.node_id:
+            return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
+        service = self._store.get(objects.Service, task.service_id)
+        ahead = None if gone(task) else next_images(service, task) or None
+        return [
+            (key, None if gone(task) else task, task.node_id),
+            (log_key, task, task.node_id),
+            (ahead_key, ahead, task.node_id),
+        ]
+
+    def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
+        before, after = self._common.get(key), _serialised(item) if item is not None else b""
+        if (before or b"") == after:
+            return
+        if before is not None:
+            deltas.before[key] = HostItem.FromString(before)
+        if item is None:
+            del self._common[key]
+            deltas.common.removed_keys.append(key)
+        else:
+            self._common[key] = after
+            deltas.common.put.append(item)
+
+    def _set_own(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
+        """Puts an own item where it belongs; (node id, item or None for removal) of each host concerned."""
+        concerned: list[tuple[str, Source | None]] = []
+        holder = self._holder.get(key, "")
+        if holder and (item is None or holder != node_id):
+            del self._holder[key]
+            del self._own[holder][key]
+            concerned.append((holder, None))
+        if item is not None and node_id:
+            own = self._own.setdefault(node_id, {})
+            before = own.get(key)
+            own[key] = item
+            self._holder[key] = node_id
+            if before is None or _differs_for_host(key, before, item):
+                concerned.append((node_id, item))
+        return concerned
+
+
+def _serialised(item: HostItem) -> bytes:
+    return item.SerializeToString(deterministic=True)
+
+
+def _own_item(key: str, source: Source) -> HostItem:
+    if isinstance(source, list):
+        return HostItem(key=key, next_images=source)
+    if isinstance(source, objects.Volume):
+        return HostItem(key=key, volume=source)
+    return HostItem(key=key) if key.startswith("log/") else HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
+
+
+def _differs_for_host(key: str, before: Source, after: Source) -> bool:
+    """Whether a host must hear of a change. What it reported itself it knows: that comes back to it only in a
+    complete state."""
+    if before is after or key.startswith("log/"):
+        return False
+    if not isinstance(before, objects.Task) or not isinstance(after, objects.Task):
+        return before != after
+    known, now = objects.Task(), _as_its_host_sees(after)
+    known.CopyFrom(_as_its_host_sees(before))
+    known.status.CopyFrom(now.status)
+    known.meta.CopyFrom(now.meta)
+    known.address = now.address
+    return known != now
+
+
+def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostItem | None]:
+    """Of a kind that hosts know as it is stored."""
+    kind = kind_of_table(table)
+    if kind is None or not kind.for_hosts:
+        return {}
+    stored = store.get(kind.message, identifier)
+    return {f"{kind.for_hosts}/{identifier}": _plain_item(store, kind, stored) if stored is not None else None}
+
+
+def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
+    item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
+    getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
+    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_TOLD_MAX:  # a further one changes nothing
+        voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
+        item.image.node_ids[HOLDERS_TOLD_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_TOLD_MAX:]))
+        item.image.meta.version = item.image.meta.updated_unix_ms = 0
+    return item
+
+
+def _has_vote(node: objects.Node | None) -> bool:
+    return node is not None and node.voter
+
+
+def _node_items(store: Store) -> list[HostItem]:
+    by_default, stretched = partial_by_default(store), is_any_stretched(store)
+    return [_node_item(node, by_default, stretched) for node in store.table(objects.Node)]
+
+
+def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool) -> HostItem:
+    """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
+    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
+    labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
+    metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
+    return HostItem(
+        key=f"node/{node.meta.id}",
+        partial=is_partial(node, partial_default),
+        node=objects.Node(
+            meta=objects.Meta(id=node.meta.id, name=node.meta.name, tenant=node.meta.tenant, labels=labels),
+            role=node.role,
+            address=node.address,
+            public_address=node.public_address,
+            public_port=node.public_port,
+            site_key=node.site_key if stretched else b"",
+            api_port=node.api_port,
+            raft_port=node.raft_port,
+            join_port=node.join_port,  # where it renews a certificate that has expired
+            network=node.network,
+            voter=node.voter,
+            public_key=node.public_key,  # a voter renews its certificate if this is missing
+            life=objects.DaemonLife(stop=node.life.stop) if node.life.stop else None,  # a host that stops waits for it
+            description=objects.NodeDescription(addresses=node.description.addresses, metrics_port=metrics_port),
+        ),
+    )
+
+
+def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
+    if tenant is None or not tenant.isolated:
+        return None
+    meta = objects.Meta(id=tenant.meta.id, name=tenant.meta.name)
+    known = objects.Tenant(meta=meta, isolated=True, domains=tenant.domains, app_domains=tenant.app_domains)
+    for limit in ("disk_bytes", "written_bytes"):
+        if tenant.quota.HasField(limit):
+            setattr(known.quota, limit, getattr(tenant.quota, limit))
+            known.disk_use.CopyFrom(tenant.disk_use)
+    return HostItem(key=f"tenant/{tenant.meta.id}", tenant=known)
+
+
+def _as_endpoints_see(node: objects.Node) -> tuple[object, ...]:
+    """All that the endpoints on it depend on: whether it is there, and what weights and zones are told by."""
+    return (node.state, node.role, node.meta.name, dict(node.meta.labels), node.description.architecture)
+
+
+def _as_traffic_goes(service: objects.Service) -> tuple[object, ...]:
+    """All that the endpoints of its tasks depend on: how they are weighed, and which side of a change has traffic."""
+    return (service.spec.balance, service.traffic, service.HasField("traffic"))
+
+
+def _floating_items(identifier: str, lease: objects.Lease | None) -> dict[str, HostItem | None]:
+    if not identifier.startswith(FLOATING_PREFIX):
+        return {}
+    return {identifier: HostItem(key=identifier, floating=lease) if lease is not None else None}
+
+
+def _frontend_item(store: Store, service_id: str) -> HostItem | None:
+    service = store.get(objects.Service, service_id)
+    frontend = frontend_of(store, service) if service is not None else None
+    if frontend is None:
+        return None
+    return HostItem(key=f"frontend/{frontend.service_id}", frontend=frontend)
+
+
+def _alerts_item(service: objects.Service | None) -> HostItem | None:
+    if service is None or not service.spec.alerts.rules:
+        return None
+    return HostItem(key=f"alerts/{service.meta.id}", alerts=service.spec.alerts)
+
+
+def _endpoint_item(store: Store, task: objects.Task | None) -> HostItem | None:
+    endpoint = endpoint_of(store, task, starting=True) if task is not None else None
+    if endpoint is None:
+        return None
+    return HostItem(key=f"endpoint/{endpoint.task_id}", endpoint=endpoint)
+
+
+def _images_of(stored: Message | None) -> tuple[int, set[str]] | None:
+    """All of a service that `next_images` depends on."""
+    return (stored.generation, digests_of(stored)) if isinstance(stored, objects.Service) else None
+
+
+def _as_its_host_sees(task: objects.Task) -> objects.Task:
+    """A resumable task is what it was before it was lost: its host must neither stop it nor cut it off."""
+    if not resumable(task):
+        return task
+    kept = objects.Task()
+    kept.CopyFrom(task)
+    kept.desired, kept.desired_message = objects.DESIRED_STATE_RUNNING, ""
+    kept.status.state, kept.status.ready, kept.status.message = objects.TASK_STATE_RUNNING, task.absence.was_ready, ""
+    if task.absence.reported.state:
+        kept.status.CopyFrom(task.absence.reported)
+    return kept
+
+
+def _sought_item(volume: objects.Volume | None) -> HostItem | None:
+    """Every host looks for the data of a volume with a search, and keeps whatever could be those data. For
+    one of which data lie unused, it only keeps them."""
+    if volume is None or not (volume.HasField("search") or any(each.kind == UNUSED_DATA for each in volume.problems)):
+        return None
+    item = HostItem(key=f"sought/{volume.meta.id}")
+    item.volume.meta.id, item.volume.meta.name, item.volume.app = volume.meta.id, volume.meta.name, volume.app
+    if volume.HasField("search"):
+        item.volume.search.since_unix_ms = volume.search.since_unix_ms
+    return item
+
+
+def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
+    """For its host, and for each that has a copy."""
+    if volume is None:
+        return []
+    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}
+    return [(key, volume, node_id) for key, node_id in keys.items() if node_id]

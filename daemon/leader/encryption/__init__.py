@@ -1,0 +1,1 @@
+"""Switches the encryption between hosts without losing packets."""

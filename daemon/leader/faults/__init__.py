@@ -1,0 +1,1 @@
+"""Stores the objects that a planner cannot handle."""

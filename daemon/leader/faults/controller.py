@@ -1,0 +1,44 @@
+"""Collects the faults of the leader's planners and of those on the hosts, and keeps them in the store."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+import trio
+
+from daemon.leader.faults.plan import Reported, describe_faults, plan_faults
+from daemon.leader.sessions import Sessions
+from daemon.leader.writer import Writer
+from proto.faults_pb2 import PlannerFault, ReportedFault
+from proto.process.fault_boundary import FaultBoundary
+from raft.cluster_level import level_of
+from raft.features import ISOLATION_LEVEL
+from raft.store import Store
+
+SETTLE_S = 15.0  # after an election, until hosts and planners have reported again
+
+
+class FaultController:
+    """Lasts for one term of the leader."""
+
+    def __init__(self, writer: Writer, sessions: Sessions, boundaries: Collection[FaultBoundary]) -> None:
+        self._writer = writer
+        self._sessions = sessions
+        self._boundaries = boundaries
+        self._settled_at_s = trio.current_time() + SETTLE_S
+
+    def current(self, store: Store) -> dict[str, PlannerFault]:
+        """Returns the faults as they are reported now, which may be ahead of the stored ones."""
+        return describe_faults(store, self._reported())
+
+    async def work(self) -> None:
+        store, complete = self._writer.store, trio.current_time() >= self._settled_at_s
+        if (any(self._reported()) or len(store.table(PlannerFault))) and level_of(store) >= ISOLATION_LEVEL:
+            await self._writer.carry_out(lambda latest, _: plan_faults(latest, self.current(latest), complete=complete))
+
+    def _reported(self) -> Iterator[Reported]:
+        for boundary in (*self._boundaries, *self._sessions.boundaries):
+            for subject_id, error in boundary.faults.items():
+                yield "", ReportedFault(subject_id=subject_id, planner=boundary.planner, error=error)
+        for node_id, faults in sorted(self._sessions.faults.items()):
+            yield from ((node_id, fault) for fault in faults)

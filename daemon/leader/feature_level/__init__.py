@@ -1,0 +1,1 @@
+"""Raises the cluster's feature level when all hosts support a higher one."""

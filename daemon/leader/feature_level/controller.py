@@ -1,0 +1,30 @@
+"""Raises the cluster's feature level when every host knows more: carries out daemon/leader/feature_level/plan.py."""
+
+from __future__ import annotations
+
+import logging
+
+from daemon.leader.feature_level.plan import plan_level
+from daemon.leader.writer import Writer
+from raft.cluster_level import level_of
+from raft.features import FEATURE_LEVEL
+from raft.member import Member
+from raft.store import Store
+
+logger = logging.getLogger(__name__)
+
+
+def may_rise(store: Store) -> bool:
+    return level_of(store) < FEATURE_LEVEL
+
+
+async def raise_feature_level(member: Member, writer: Writer) -> None:
+    """One look."""
+    if not may_rise(writer.store):
+        return
+    before = level_of(writer.store)
+    wanted, _ = await writer.commit(
+        lambda store, _now, _id: plan_level(store, member.status().voters, FEATURE_LEVEL), "leader"
+    )
+    if level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
+        logger.info("every host knows feature level %d: the cluster is at it now", wanted)

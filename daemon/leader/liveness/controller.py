@@ -1,0 +1,146 @@
+"""The leader's loop that probes silent hosts, and stores which hosts are up.
+
+A round judges the suspects: hosts that are overdue, not ready or changed. A few others in turn are the safety net.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+
+import trio
+
+from daemon.leader.liveness.plan import (
+    HOSTS_BYTES_MAX,
+    Hold,
+    Limits,
+    Signs,
+    calm_s,
+    falling_silent,
+    is_at_rest,
+    is_blind,
+    is_not_ready,
+    next_hold,
+    plan_liveness,
+    unheard_and_expected,
+)
+from daemon.leader.liveness.prober import Knocking
+from daemon.leader.loops import CLOSE_LOOK_S
+from daemon.leader.writer import Writer
+from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
+from proto.objects_pb2 import NODE_STATE_DOWN, Node
+from proto.process.sockets import Sockets
+from proto.rules.paths import AddressOf, as_given
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+IN_TURN_HOSTS = 16  # a round
+PAUSE_S_PER_SUSPECT = 0.001
+PAUSE_S_MAX = 1.0
+
+
+class Liveness:
+    """Of one time in office. Probes run in `nursery`; for the other arguments see `Signs`."""
+
+    def __init__(
+        self,
+        writer: Writer,
+        limits: Limits,
+        clock: Callable[[], float],
+        nursery: trio.Nursery,
+        last_heard_s: Mapping[str, float],
+        kept_out: Mapping[str, str],
+        first: bool,
+        sockets: Sockets,
+        heartbeats_s: Mapping[str, float],
+        address_of: AddressOf = as_given,
+    ) -> None:
+        self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
+        self._knocking = knocking = Knocking(clock, limits.down_s, sockets, address_of)
+        self._signs = Signs(
+            last_heard_s, clock(), knocking.answered_s, kept_out, first, knocking.unanswered_s, heartbeats_s
+        )
+        self.unheard = self.expected = 0  # hosts, at the last round
+        self._hold: Hold | None = None
+        self._changed = writer.store.table(Node).follow()
+        self._watched = set(writer.store.table(Node).by_id())  # until each is ready and in session, or at rest
+        self._resting: dict[str, float | None] = {}  # hosts that are down -> when they were last heard
+        self._in_turn: list[str] = []
+
+    def hold_left_s(self) -> float:
+        """For how long at most no task is replaced for silence; 0: there is no hold."""
+        return max(self._hold.until_s - self._clock(), 0) if self._hold is not None else 0
+
+    async def work(self) -> float:
+        """Returns the seconds until a host may fall silent."""
+        store, signs, clock = self._writer.store, self._signs, self._clock
+        limits = self._limits.in_cluster_of(len(store.table(Node)))
+        suspects = self._suspects(limits)
+        self._follow_hold(suspects, limits)
+        blind = is_blind(self._hold, limits, clock())
+        silent = [] if blind else falling_silent(store, signs, limits, clock(), suspects)
+        self._knocking.knock(self._nursery, silent, lambda node: (signs.down_s(node, limits) - limits.down_s) / 2)
+        node_ids, full = [node.meta.id for node in suspects], False
+
+        def plan(store: Store, now_unix_ms: int) -> TransactionBuilder:
+            nonlocal full
+            nodes = filter(None, map(store.table(Node).get, node_ids))
+            builder = plan_liveness(store, signs, limits, clock(), now_unix_ms, nodes, self.hold_left_s(), blind)
+            full = builder.size_bytes >= HOSTS_BYTES_MAX
+            return builder
+
+        if suspects:
+            await self._writer.carry_out(plan)
+        for before in silent:
+            node = store.get(Node, before.meta.id)
+            if node is not None and node.state == NODE_STATE_DOWN != before.state:
+                logger.warning("host %s is down: %s", node.meta.name, node.state_message)
+        if full:
+            return 0
+        self._stop_watching(node_ids, limits)
+        pause_s = min(len(suspects) * PAUSE_S_PER_SUSPECT, PAUSE_S_MAX)
+        return max(calm_s(store, signs, limits, clock(), self._watched), CLOSE_LOOK_S, pause_s)
+
+    def _suspects(self, limits: Limits) -> list[Node]:
+        nodes, signs, now_s = self._writer.store.table(Node), self._signs, self._clock()
+        heard_s, slower, watched, resting = signs.last_heard_s, signs.heartbeats_s, self._watched, self._resting
+        if self._changed.lost:
+            self._changed = nodes.follow()
+            watched.update(nodes.by_id())
+        watched.update(self._changed.take(), signs.kept_out)
+        watched.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
+        overdue_s, half = now_s - limits.down_s / 2, SILENCE_HEARTBEATS_MAX / 2
+        watched.update(
+            node_id
+            for node_id, at_s in heard_s.items()
+            if at_s < overdue_s and at_s < now_s - half * slower.get(node_id, 0) and node_id not in resting
+        )
+        self._in_turn = self._in_turn or list(nodes.by_id())
+        watched.update(self._in_turn[-IN_TURN_HOSTS:])
+        del self._in_turn[-IN_TURN_HOSTS:]
+        for node_id in sorted(watched):
+            resting.pop(node_id, None)
+            if node_id not in nodes:
+                watched.remove(node_id)
+        return list(filter(None, map(nodes.get, sorted(watched))))
+
+    def _stop_watching(self, node_ids: list[str], limits: Limits) -> None:
+        store, signs, now_s = self._writer.store, self._signs, self._clock()
+        for node in filter(None, map(store.table(Node).get, node_ids)):
+            node_id = node.meta.id
+            if is_at_rest(store, node, signs, limits, now_s):
+                self._resting[node_id] = signs.last_heard_s.get(node_id)
+            elif is_not_ready(node) or node.awaited_until_unix_ms or not signs.in_session(node_id):
+                continue
+            self._watched.remove(node_id)
+
+    def _follow_hold(self, suspects: list[Node], limits: Limits) -> None:
+        now_s, held = self._clock(), bool(self.hold_left_s())
+        self.unheard, self.expected = unheard_and_expected(self._writer.store, suspects, self._signs, limits, now_s)
+        self._hold = next_hold(self._hold, self.unheard, self.expected, limits, now_s)
+        if self.hold_left_s() and not held:
+            logger.warning(
+                "%d of %d hosts are not heard: their tasks are not replaced yet", self.unheard, self.expected
+            )

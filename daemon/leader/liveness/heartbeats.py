@@ -1,0 +1,23 @@
+"""How often each host is to send a heartbeat. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from daemon.node.rpc.heartbeats import lengthened_heartbeat_ms
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+
+def heartbeat_ms_of(store: Store, node_id: str) -> int:
+    """0: as the host has configured it. Voters and holders of floating addresses keep to that in any cluster: they are
+    few, and their failover must stay quick."""
+    nodes = store.table(objects.Node)
+    heartbeat_ms = lengthened_heartbeat_ms(len(nodes))
+    if not heartbeat_ms or (node := nodes.get(node_id)) is None or node.voter:
+        return 0
+    return 0 if store.table(objects.Lease).grouped(_floating_holder, node_id) else heartbeat_ms
+
+
+def _floating_holder(lease: objects.Lease) -> Iterable[str]:
+    return (lease.holder_id,) if lease.kind == objects.Lease.KIND_FLOATING_ADDRESS else ()

@@ -1,0 +1,1 @@
+"""Weighs the tasks of services that are balanced by load."""

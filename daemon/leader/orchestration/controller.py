@@ -1,0 +1,133 @@
+"""Plans what is on the agenda and commits it: again whenever something relevant changed."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol, cast
+
+import trio
+
+from proto import objects_pb2 as objects
+from proto.process import beat
+from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
+from raft.store import Change, ChangeBatch, Store
+from raft.transaction import TransactionBuilder
+
+if TYPE_CHECKING:
+    from daemon.leader.orchestration.plan import Plan
+    from daemon.leader.orchestration.sweep import Sweep
+    from daemon.leader.orchestration.work_queue import Agenda
+
+logger = logging.getLogger(__name__)
+
+RELEVANT_TABLES = frozenset(
+    {"addresses", "apps", "clusters", "images", "nodes", "services", "tasks", "tenants", "volumes"}
+)
+SHARE_MAX = 0.1  # of the time, while much changes
+LOOK_AGAIN_S_MAX = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
+ROUND_S_MAX = 1.0  # of passes without a pause
+SLICE_EVERY_S = 1.0  # of a sweep
+MISSED = "the full pass found work that no change had led to"
+MISSED_SHOWN_MAX = 5
+
+PlanNow = Callable[[Store, int, Callable[[], str]], tuple[TransactionBuilder, "Plan"]]
+
+
+class Commits(Protocol):
+    """daemon/leader/writer.py's Writer: plans against the newest state and commits, anew where it conflicts."""
+
+    @property
+    def store(self) -> Store: ...
+
+    async def commit(self, plan: PlanNow, actor: str, request_id: str = "") -> tuple[Plan, int]: ...
+
+
+class Orchestrator:
+    """Of one time in office, after its read barrier."""
+
+    def __init__(
+        self, writer: Commits, now_unix_ms: Callable[[], int], boundary: RoundFaultBoundary = NO_BOUNDARY
+    ) -> None:
+        self._finished_revision = 0  # of the store when the last round ended
+        self.boundary = boundary
+        self._writer = writer
+        self._now_unix_ms = now_unix_ms
+        self._parts: tuple[Agenda, Sweep] | None = None
+        self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        self._look_at_s = 0.0
+        self._revision = 0  # of the store at the last pass
+
+    def has_finished(self, revision: int) -> bool:
+        """Whether a round has ended that saw the store at this revision or later."""
+        return self._finished_revision >= revision
+
+    async def work(self) -> float:
+        """Plans and commits what is due; seconds until the next time, if nothing relevant changes before."""
+        agenda, sweep = self._parts = self._parts or await self._begin()
+        began_s = trio.current_time()
+
+        def plan_now(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Plan]:
+            self._revision = store.revision
+            planned = agenda.plan(now_unix_ms, new_id)
+            return planned.builder, planned
+
+        more = self._revision != self._writer.store.revision or began_s >= self._look_at_s or not self._wait_s(agenda)
+        while more:
+            self._look_at_s = 0.0  # should it fail
+            planned, _ = await self._writer.commit(plan_now, actor="leader")
+            agenda.committed(planned)
+            more = planned.more or agenda.in_round
+            if not more:
+                self._finished_revision = self._revision
+            await trio.lowlevel.checkpoint()
+            if more and trio.current_time() - began_s >= ROUND_S_MAX:
+                return 0.0
+            self._look_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        if trio.current_time() >= self._sweep_at_s:
+            self._sweep_at_s = beat.due(SLICE_EVERY_S)
+            if missed := sweep.step(self._now_unix_ms()):
+                logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
+                self._look_at_s = 0.0
+            if not sweep.under_way:
+                self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        return min(self._wait_s(agenda), max(min(self._sweep_at_s, self._look_at_s) - trio.current_time(), 0))
+
+    def _wait_s(self, agenda: Agenda) -> float:
+        if agenda.in_round:  # also when a sweep has taken a timer off
+            return 0.0
+        wake_at_unix_ms = agenda.wake_at_unix_ms
+        return LOOK_AGAIN_S_MAX if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
+
+    async def _begin(self) -> tuple[Agenda, Sweep]:
+        # The scheduler's NumPy takes 20 MB and some tenths of a second to load: only a host that leads pays for it, and
+        # nothing else waits meanwhile.
+        if "daemon.leader.orchestration.plan" not in sys.modules:
+            await trio.to_thread.run_sync(importlib.import_module, "daemon.leader.orchestration.plan")
+        from daemon.leader.orchestration.sweep import Sweep
+        from daemon.leader.orchestration.work_queue import Agenda
+
+        agenda = Agenda(self._writer.store, boundary=self.boundary)
+        return agenda, Sweep(self._writer.store, agenda)
+
+
+def relevant(batch: ChangeBatch) -> bool:
+    """Whether a new plan may differ from the last one."""
+    return any(change.table in RELEVANT_TABLES and _matters(change) for change in batch.changes)
+
+
+def _matters(change: Change) -> bool:
+    """Hosts report every step of a start; plans only ask whether a task runs, is ready, has ended or is gone."""
+    if change.table != "tasks" or change.before is None or change.after is None:
+        return True
+    before, after = cast(objects.Task, change.before), cast(objects.Task, change.after)
+    return _gist(before) != _gist(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms  # by a clock jump
+
+
+def _gist(task: objects.Task) -> tuple[object, ...]:
+    running = task.status.state == objects.TASK_STATE_RUNNING
+    settled = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
+    status = (running, settled, task.status.ready, task.status.health)
+    return (task.desired, task.node_id, bool(task.address), task.generation, task.absence, *status)

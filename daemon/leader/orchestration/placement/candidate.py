@@ -1,0 +1,235 @@
+"""A pending task to a host: gates, image, volumes, and what it is assigned. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from daemon.leader.orchestration.placement.message_size import hosts_without_room
+from daemon.leader.orchestration.placement.scheduler import Barred, Candidate
+from daemon.node.errors import Refused
+from daemon.state.claims import needs_claim, why_closed
+from daemon.state.companions import shared_words, shares, to_join
+from daemon.state.cordons import comes_back
+from daemon.state.draft import Draft
+from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
+from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.permissions import permissions_of, scope_on
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.services import follows_hosts, hosts_of_slots, is_ordered, network_of
+from daemon.state.task_revisions import set_init_digests
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import assigned, gone, kept, named_volumes, resumable, serving, wanted
+from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
+from proto import objects_pb2 as objects
+from spec.rehearsal import HELD_BACK
+from spec.volumes.storage import CSI
+from spec.words import names_text
+
+
+def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
+    """Notes the image's content once it is known; until then the service's tasks are pending."""
+    if service.image_digest:
+        return service
+    image = find_image(draft.store, scopes_for(draft.store, service), service.spec.container.image)
+    if image is None:
+        return service
+    edited = draft.edit(service)
+    edited.image_digest = image.manifest_digest
+    return edited
+
+
+def candidate_of(
+    draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]
+) -> Candidate | str:
+    """What the scheduler is to find a host for; or why the task waits, whatever hosts there are."""
+    reference = spec_of(task).container.image
+    digest = task.image_digest or (service.image_digest if task.generation == service.generation else "")
+    scopes = scopes_for(draft.store, task)
+    image = image_of_digest(draft.store, scopes, digest) if digest else find_image(draft.store, scopes, reference)
+    if image is None:
+        known = find_image(draft.store, scopes, reference) is not None
+        return replaced_image(reference) if known else missing_image(reference)
+    if SHARED not in scopes:  # a host would look for it among the shared images too
+        for init in spec_of(task).container.init_tasks:
+            if init.image and not init.image_digest and find_image(draft.store, scopes, init.image) is None:
+                return missing_image(init.image)
+    if is_rehearsal(draft.store) and (target := _writable_remote(spec_of(task))):
+        return f"{HELD_BACK}: it would write to the network volume at {target}"
+    volumes = []
+    for name in named_volumes(spec_of(task)):
+        try:
+            volume = volume_of(draft, task, name, nodes)
+        except Refused as refused:
+            return refused.message
+        if volume is None:
+            return f"volume {name} does not exist: deploy app {task.app} again to make it"
+        if volume.storage.driver == CSI and is_rehearsal(draft.store):
+            return f"{HELD_BACK}: volume {name} is from a CSI driver"
+        if closed := why_closed(volume, nodes):
+            return closed
+        volumes.append(volume)
+    reason = (
+        _waits_for_report(draft, task, nodes)
+        or _waits_for_predecessor(draft, task, nodes)
+        or waits_for_holder(draft, task, volumes, nodes)
+    )
+    if reason:
+        return reason
+    volumes = off_lost_hosts(volumes, nodes)
+    home, before = home_of(draft, task, nodes)
+    if home and comes_back(nodes[home]):
+        return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
+    if before is not None and not wanted(before):
+        return waits_to_inherit(before, nodes)
+    node_id = ""
+    if follows_hosts(spec_of(task)):
+        node_id = next(iter(hosts_of_slots(draft.store, [task.slot], nodes)), "")
+        if not node_id:
+            return "its host has left the cluster"
+    if task.move.node_id and not assigned(task):  # where it has got to, it may leave again
+        node_id = task.move.node_id
+        if node_id not in nodes:
+            return "the target host has left the cluster"
+    if not shares(spec_of(task)):
+        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, task, volumes, nodes, node_id))
+    owner = to_join(draft, task, nodes)
+    if isinstance(owner, str):
+        return owner
+    for volume in volumes:
+        if volume.node_id not in ("", owner.node_id):
+            where, here = (nodes[each].meta.name if each in nodes else "" for each in (volume.node_id, owner.node_id))
+            return (
+                f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
+                f"{shared_words(spec_of(task))} it shares, on {here}"
+            )
+    return Candidate(
+        task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, task, volumes, nodes, owner.node_id)
+    )
+
+
+def _writable_remote(spec: objects.ServiceSpec) -> str:
+    """The target of the first such mount; empty where there is none."""
+    remotes = (each for each in spec.container.mounts if each.kind == objects.Mount.KIND_REMOTE)
+    return next((each.target for each in remotes if not each.read_only), "")
+
+
+def ignores_slots(spec: objects.ServiceSpec) -> bool:
+    """Whether `candidate_of` gives the same for all its tasks that begin their slots afresh."""
+    return not (named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec))
+
+
+def begins_afresh(draft: Draft, task: objects.Task) -> bool:
+    """Nothing of an earlier task of its slot is left on a host, and it takes over from none."""
+    in_slot = draft.tasks_of(task.service_id, (task.slot,))
+    return not task.inherits and not task.HasField("move") and all(map(gone, in_slot))
+
+
+def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
+    """Those that need room in a pool."""
+    return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
+
+
+def _barred(
+    draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
+) -> Barred:
+    """`only`: the one host that the task may be on, if there is one."""
+    full = hosts_without_room(draft, task, nodes)
+    if not (new := unplaced(volumes)):
+        return full
+    hosts = [only] if only else nodes
+    return (*full, *((each, why) for each in hosts if (why := draft.pools.refusal(nodes[each], new))))
+
+
+def assign(
+    draft: Draft,
+    candidate: Candidate,
+    node: objects.Node,
+    lease: objects.Lease,
+    address: str,
+    devices: Sequence[objects.AllottedDevice] = (),
+) -> None:
+    """The task is the node's from now on, at an address that is leased to it, and has these devices of it."""
+    task = candidate.task
+    for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
+        draft.create(each)
+    for volume in candidate.volumes:
+        latest = draft.get(objects.Volume, volume.meta.id) or volume
+        if not latest.node_id or (latest.unchanged and not volume.node_id):
+            bind(draft, leave_host(draft.edit(latest)), node)  # its first host, or one instead of a lost one
+    edited = draft.edit(task)
+    edited.node_id = node.meta.id
+    edited.address = address
+    edited.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
+    edited.devices.extend(devices)
+    edited.shares_with = candidate.shares_with
+    edited.inherits = inherited(draft, task, node.meta.id)
+    edited.image_digest = candidate.image.manifest_digest
+    digests = {}
+    for position, init in enumerate(spec_of(task).container.init_tasks):
+        if not init.image_digest and (image := find_image(draft.store, scopes_for(draft.store, task), init.image)):
+            digests[position] = image.manifest_digest
+    set_init_digests(draft, edited, digests)
+    service = draft.get(objects.Service, task.service_id)
+    edited.vip = service.vip if service is not None else ""
+    del edited.networks[:]
+    for name in spec_of(task).networks:
+        network = network_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
+        if network is not None:
+            edited.networks.append(network.meta.id)
+    edited.status.state = objects.TASK_STATE_ASSIGNED
+    edited.status.message, edited.status.hindrances[:] = "", ()
+
+
+def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+    """A host that is back may still run the slot's lost task, which is then kept."""
+    for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
+        other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
+        if other is not None and resumable(other) and node is not None and node.state != objects.NODE_STATE_DOWN:
+            return f"waits until {node.meta.name} has reported whether the previous task is still running"
+    return ""
+
+
+def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+    """A slot's volumes are used by one of its tasks at a time, and a stateful slot has one task at a time. Where the
+    earlier one is on a host that is down, the scheduler's own words about that host say more of a volume; a stateful
+    slot waits for that host, whose task may be running still: nobody can know."""
+    volumes, stateful = set(named_volumes(spec_of(task))), spec_of(task).HasField("stateful")
+    if not volumes and not stateful:
+        return ""
+    for other in draft.tasks_of(task.service_id, (task.slot,)):
+        if not assigned(other) or gone(other) or other.fenced:
+            continue
+        shared = sorted(volumes.intersection(named_volumes(spec_of(other))))
+        node = nodes.get(other.node_id)
+        if node is None:
+            continue
+        down = node.state == objects.NODE_STATE_DOWN
+        if stateful and down:
+            return (
+                f"waits for {node.meta.name}, which is down and may still run the previous task of {task.meta.name}; "
+                f"if the host will not come back: fairway node rm --force {node.meta.name}"
+            )
+        if shared and not down:
+            return (
+                f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}: both use "
+                f"volume {names_text(shared, 'volumes')}"
+            )
+        if stateful:
+            return f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}"
+    return _waits_for_lower_slots(draft, task) if is_ordered(spec_of(task)) else ""
+
+
+def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
+    def is_there(slot: int) -> bool:
+        return any(serving(each) or kept(each) for each in draft.tasks_of(task.service_id, (slot,)))
+
+    missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
+    if missing is None:
+        return ""
+    words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
+    if not any(map(assigned, draft.tasks_of(task.service_id, (task.slot,)))):
+        return words
+    service = draft.get(objects.Service, task.service_id)
+    if service is not None and service.spec.stateful.unordered_restarts:
+        return ""
+    return f"{words}; `stateful: {{restart: unordered}}` lets a task restart out of turn"

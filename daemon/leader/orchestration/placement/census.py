@@ -1,0 +1,235 @@
+"""What the tasks of the cluster take of hosts and quotas, for one plan, without a walk through them. Pure.
+
+A ledger that follows the store has the sums. A plan corrects them by the tasks that it has changed, and the scheduler
+is told of other tasks only when they matter to one that it places: by service, affinity, port or device.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from functools import cached_property
+
+from daemon.leader.orchestration.placement.host_table import HostTable
+from daemon.leader.orchestration.placement.hosts import Hosts, Numbers, table_of
+from daemon.leader.orchestration.placement.scheduler import Related, Scheduler
+from daemon.leader.orchestration.placement.task_locations import Name, guarding, name_in_app
+from daemon.state.draft import Draft
+from daemon.state.leases import host_ports
+from daemon.state.permissions import permissions_of
+from daemon.state.quota import NOTHING, Quotas, Use, used_by_tasks
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, assigned, ended, gone, resumable, wanted
+from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Task, Tenant
+from raft.store import Table
+from raft.view import whole
+
+Taken = tuple[int, int, int, int]  # see `Hosts.take`
+
+
+class Ledger:
+    """For `Table.derived`, of tasks."""
+
+    def __init__(self) -> None:
+        self._taken: dict[str, Taken] = {}  # by node id
+        self._table = HostTable({})
+        self._rows: Numbers = table_of([], 4)  # the same by the rows of `_table`
+        self._behind: set[str] = set()  # nodes whose row is out of date
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        for task, sign in ((before, -1), (after, 1)):
+            if task is None or not (node_id := task.node_id):
+                continue
+            one, was = _taken_by(task), self._taken.pop(node_id, (0, 0, 0, 0))
+            now = (was[0] + sign * one[0], was[1] + sign * one[1], was[2] + sign * one[2], was[3] + sign * one[3])
+            if any(now):
+                self._taken[node_id] = now
+            if node_id in self._table.index:
+                self._behind.add(node_id)
+
+    def hosts(self, nodes: Mapping[str, Node]) -> Hosts:
+        """With all stored tasks on them."""
+        if nodes != self._table.by_id:
+            self._table = HostTable(dict(nodes), self._table)
+            taken = [self._taken.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
+            self._rows = table_of(taken, 4)
+        else:
+            for node_id in self._behind:
+                self._rows[self._table.index[node_id]] = self._taken.get(node_id, (0, 0, 0, 0))
+        self._behind.clear()
+        hosts = Hosts(self._table)
+        hosts.take(slice(None), *self._rows.T)
+        return hosts
+
+
+class Ordinary:
+    """For `Table.derived`, of tasks: those of which only the slot and the host matter to others."""
+
+    def __init__(self) -> None:
+        self.places: dict[str, dict[int, dict[str, tuple[int, str]]]] = {}  # by service, generation and id
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        versions = self.places.get(before.service_id) if before is not None else None
+        if before is not None and versions and versions.get(before.generation, {}).pop(identifier, None):
+            if not versions[before.generation]:
+                del versions[before.generation]
+            if not versions:
+                del self.places[before.service_id]
+        if after is not None and _is_ordinary(after):
+            of_version = self.places.setdefault(after.service_id, {}).setdefault(after.generation, {})
+            of_version[identifier] = after.slot, after.node_id
+
+
+class TenantUse:
+    """For `Table.derived`, of tasks: what each tenant uses of a quota, and each of its services."""
+
+    def __init__(self) -> None:
+        self._tenants: dict[str, Use] = {}
+        self._services: dict[str, Use] = {}
+        self._behind: dict[str, str] = {}  # service id -> tenant
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        for task in (before, after):
+            if task is not None:
+                self._behind[task.service_id] = task.meta.tenant
+
+    def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
+        """By tenant, without these services (id -> tenant)."""
+        for service_id, tenant in self._behind.items():
+            was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
+            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.beyond(was))
+            if now != NOTHING:
+                self._services[service_id] = now
+        self._behind.clear()
+        used = dict(self._tenants)
+        for service_id, tenant in services.items():
+            used[tenant] = used.get(tenant, NOTHING).beyond(self._services.get(service_id, NOTHING))
+        return used
+
+
+class Census:
+    """The tasks of all tenants, as a plan has them when this is made."""
+
+    def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
+        self._draft = draft
+        self._nodes = nodes
+        self._store = whole(draft.store)
+        self._table = self._store.table(Task)
+        self._changed = draft.changed(Task)
+        self._told: set[str] = set()  # ids of the tasks that the scheduler has counted
+        self._asked: set[Hashable] = set()
+
+    def where(self, matches: Callable[[Task], bool]) -> list[Task]:
+        """As `Table.where`."""
+        return self._laid_over(self._table.where(matches), matches)
+
+    def of_services(self, ids: Collection[str]) -> list[Task]:
+        stored = (task for service_id in ids for task in self._table.by("service", service_id))
+        return self._laid_over(stored, lambda task: task.service_id in ids)
+
+    def slots_on_hosts(self, service_id: str) -> set[int]:
+        """Those with a stored task of which something is left on a host."""
+        versions = self._table.derived(Ordinary).places.get(service_id, {})
+        slots = {slot for places in versions.values() for slot, _ in places.values()}
+        return slots.union(task.slot for task in self._table.grouped(_unusual, service_id) if not gone(task))
+
+    @cached_property
+    def scheduler(self) -> Scheduler:
+        hosts = self._table.derived(Ledger).hosts(self._nodes)
+        waited_for = (
+            task
+            for task in self._table.where(resumable)
+            if (node := self._nodes.get(task.node_id)) is not None and node.state != NODE_STATE_DOWN
+        )
+        differing: dict[str, Task | None] = {task.meta.id: task for task in waited_for}
+        differing.update(self._changed)
+        for identifier in differing:
+            stored = self._table.get(identifier)
+            if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
+                hosts.take(row, *(-amount for amount in _taken_by(stored)))
+        self._told.update(differing)
+        draft, tasks = self._draft, (task for task in differing.values() if task is not None)
+        permissions, isolated = permissions_of(draft.store), draft.strictness.isolated
+        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
+
+    def quotas(self, pending: Iterable[Task]) -> Quotas:
+        """For placing these."""
+        tenants = [tenant for tenant in self._store.table(Tenant) if tenant.HasField("quota")]
+        bounded = {tenant.meta.name for tenant in tenants}
+        services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in bounded}
+        if not services:
+            return Quotas(tenants, ())
+        for identifier, changed in self._changed.items():
+            task = changed or self._table.get(identifier)
+            if task is not None and task.meta.tenant in bounded:
+                services[task.service_id] = task.meta.tenant
+        besides = self._table.derived(TenantUse).besides(self._table, services)
+        return Quotas(tenants, self.of_services(services), besides)
+
+    def _laid_over(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
+        if not self._changed:
+            return list(stored)
+        found = [task for task in stored if task.meta.id not in self._changed]
+        return found + [task for task in self._changed.values() if task is not None and matches(task)]
+
+    def _related(self, task: Task) -> Iterator[Related]:
+        """The stored tasks that matter to this one, each once in a plan."""
+        if not self._is_new((task.service_id, task.generation, bool(spec_of(task).resources.devices))):
+            return
+        table, ids = self._table, [task.service_id]
+        names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
+        ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
+        ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
+        found: list[Task] = []
+        for service_id in filter(self._is_new, ids):
+            yield from self._ordinary(service_id)
+            found += table.grouped(_unusual, service_id)
+        for port in host_ports(spec_of(task)):
+            found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
+        if spec_of(task).resources.devices and self._is_new(_has_devices):
+            found += table.where(_has_devices)
+        for each in found:
+            if (identifier := each.meta.id) not in self._told:
+                self._told.add(identifier)
+                yield each, []
+
+    def _ordinary(self, service_id: str) -> Iterator[Related]:
+        rows, told = self.scheduler.hosts.index, self._told
+        for places in self._table.derived(Ordinary).places.get(service_id, {}).values():
+            ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
+            if ids and (first := self._table.get(ids[0])) is not None:
+                yield first, [(slot, rows[node_id]) for slot, node_id in map(places.__getitem__, ids[1:])]
+
+    def _is_new(self, question: Hashable) -> bool:
+        new = question not in self._asked
+        self._asked.add(question)
+        return new
+
+
+def _taken_by(task: Task) -> Taken:
+    """As the scheduler counts a task on a host, unless it is waited for."""
+    if ended(task):
+        return 0, 0, int(not gone(task)), 0
+    resources = spec_of(task).resources
+    return resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1
+
+
+def _is_ordinary(task: Task) -> bool:
+    return assigned(task) and alive(task) and not task.devices and not host_ports(spec_of(task))
+
+
+def _unusual(task: Task) -> tuple[str, ...]:
+    return (task.service_id,) if assigned(task) and not _is_ordinary(task) else ()
+
+
+def _keeps_away(task: Task) -> list[Name]:
+    if not spec_of(task).HasField("placement") or not wanted(task) or not assigned(task):
+        return []
+    return [name_in_app(task, affinity.service) for affinity in guarding(task)]
+
+
+def _ports(task: Task) -> list[tuple[str, int]]:
+    return [port[:2] for port in host_ports(spec_of(task))]
+
+
+def _has_devices(task: Task) -> bool:
+    return bool(task.devices) and not gone(task)

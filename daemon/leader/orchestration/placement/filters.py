@@ -1,0 +1,343 @@
+"""Why hosts do not take a task: one filter for each reason, which knows all hosts that it refuses and says so in words.
+
+A filter is a column of flags; all that apply to a task are asked in order, and the first that refuses a host
+explains. Those that depend only on hosts and the service (`fixed_filters`) are made once for a service and plan; those
+on what is taken meanwhile for each task (`room_filters`; those on where other tasks are: affinity.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+import numpy as np
+
+from daemon.leader.orchestration.placement.devices import Requests
+from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers
+from daemon.node.host.conditions import BARRING, barring
+from daemon.state import constraints
+from daemon.state.host_listeners import listens
+from daemon.state.leases import HostPort, port_text
+from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words, pool_refusal
+from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Asker, asks, refused_on
+from daemon.state.task_spec import spec_of
+from daemon.state.tenants import host_refusal, name_for
+from net.features import HOST_NETWORK, SCTP
+from proto import objects_pb2 as objects
+from proto.rules.container_rules import RUNC, UNCONFINED
+from proto.rules.device_rules import request_words
+from runtime.features import APPARMOR, USER_NAMESPACES
+from spec.words import bytes_text, cpu_text, names_text
+
+NAMES_SHOWN_MAX = 3
+# What is said first; else what it lacks.
+AVAILABILITY_ORDER = {"down": 0, "unheard": 1, "silent": 2, "cordoned": 3, "draining": 4}
+
+
+@dataclass(frozen=True)
+class Filter:
+    """`free`: by host, what it could offer, where more would help. `room`: the end of tasks there removes it."""
+
+    refusal: Refusal
+    refuses: Flags
+    free: Numbers | None = None
+    room: bool = False
+    told: Callable[[int], Refusal] | None = None  # where there is more to say of one host
+
+    def of(self, host: int) -> Refusal:
+        """About one host."""
+        if self.told is not None:
+            return self.told(host)
+        if self.free is None:
+            return self.refusal
+        return self.refusal.with_amount(max(int(self.free[host]), 0))
+
+
+def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
+    """What is against the node itself: its state, its availability, what it lacks."""
+    found = []
+    if node.state == objects.NODE_STATE_DOWN:
+        found.append(is_words("down", "bring {host} back, or remove it with `fairway node rm {host}`"))
+    elif node.state == objects.NODE_STATE_SILENT:
+        verbs = ("is up, but its fairwayd does not respond", "are up, but their fairwayd does not respond")
+        found.append(Refusal("silent", *verbs, "wait for fairwayd on {host}, or start it"))
+    elif node.state != objects.NODE_STATE_READY:
+        verbs = ("has not connected yet", "have not connected yet")
+        found.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
+    if node.availability == objects.AVAILABILITY_CORDONED:
+        found.append(is_words("cordoned", "`fairway node activate {host}`"))
+    elif node.availability == objects.AVAILABILITY_DRAINING:
+        found.append(is_words("draining", "`fairway node activate {host}`"))
+    for kind in barring(node):
+        words, remedy = BARRING[kind]
+        found.append(Refusal(kind, *_has(words), remedy))
+    missing = node.description.missing_features
+    if missing:
+        words = ", ".join(missing)
+        found.append(Refusal(f"lacks {words}", f"lacks {words}", f"lack {words}", f"give {{host}} {words}"))
+    return tuple(found)
+
+
+def fixed_filters(
+    hosts: Hosts, wanted: Iterable[constraints.Constraint], image: objects.Image, needs: Iterable[str] = ()
+) -> list[Filter]:
+    """What does not change while a plan is made, besides volumes. Constraints come first: a host that they
+    leave out is of no interest, whatever its state. `needs`: of what a host may lack (`needs_of`)."""
+    filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
+    column, values = hosts.column("availability", availability_refusals)
+    occurring = {refusal for refusals in values for refusal in refusals}
+    for refusal in sorted(occurring, key=lambda one: (AVAILABILITY_ORDER.get(one.kind, 9), one.kind)):
+        has = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
+        filters.append(Filter(refusal, has[column]))
+    for need in needs:
+        column, lacking = hosts.column(f"lacks {need}", partial(_lacks, need))
+        if True in lacking:
+            filters.append(Filter(LACKING[need], column == lacking.index(True)))
+    if image.architecture:
+        filters += _architecture_filters(hosts, image.architecture)
+    return [one for one in filters if one.refuses.any()]
+
+
+def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
+    """The hosts that are not for the tenant."""
+    column, reasons = hosts.column(f"pool of {tenant}", partial(host_refusal, tenant=tenant))
+    for number, why in enumerate(reasons):
+        if why:
+            yield Filter(pool_refusal(why), column == number)
+
+
+def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
+    """`ports` that the task publishes on its host, where a program of the host listens on them."""
+    filters = []
+    for port in ports:
+        column, listening = hosts.column(("listens", port), partial(_listens, port))
+        if True in listening:
+            words = f"port {port_text(port)} in use by a program of the host"
+            refusal = Refusal(words, *_has(words), f"stop what listens on {port_text(port)} on {{host}}")
+            filters.append(Filter(refusal, column == listening.index(True)))
+    return filters
+
+
+def volume_filters(hosts: Hosts, barred: Iterable[tuple[str, Refusal]]) -> list[Filter]:
+    """`barred`: node ids, each with why it cannot take the task's new volumes."""
+    filters: dict[Refusal, Filter] = {}
+    for node_id, refusal in barred:
+        if refusal not in filters:
+            filters[refusal] = Filter(refusal, np.zeros(hosts.count, dtype=np.bool_))
+        filters[refusal].refuses[hosts.index[node_id]] = True
+    return [*filters.values()]
+
+
+def needs_of(spec: objects.ServiceSpec) -> Iterator[str]:
+    """What of `NodeDescription.lacks` a host of the task must have."""
+    if any(port.protocol == "sctp" for port in spec.ports):
+        yield SCTP
+    if spec.container.host_network:
+        yield HOST_NETWORK
+    if spec.container.isolation.user_namespace:
+        yield USER_NAMESPACES
+    if spec.container.apparmor_profile not in ("", UNCONFINED):
+        yield APPARMOR
+
+
+def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequence[HostPort] = ()) -> Iterator[Filter]:
+    """What is left on hosts now for a task that reserves so much and publishes `ports` on its host."""
+    for port in ports:
+        taken = np.zeros(hosts.count, dtype=np.bool_)
+        taken[hosts.hosts_with(port)] = True
+        words = f"port {port_text(port)} taken by another task"
+        remedy = f"stop the task on {{host}} that publishes {port_text(port)}, or publish another port"
+        yield Filter(Refusal(words, *_has(words), remedy, hindrance=PORT_TAKEN), taken, room=True)
+    if memory_bytes:
+        free = hosts.memory_free_bytes
+        words = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
+        remedy = f"have {bytes_text(memory_bytes)} of memory free on {{host}}, or reserve less"
+        yield Filter(Refusal("memory", *_has(words), remedy), free < memory_bytes, free, room=True)
+    if cpu_millis:
+        free = hosts.cpu_free_millis
+        words = f"less than {cpu_text(cpu_millis)} left to reserve"
+        remedy = f"have {cpu_text(cpu_millis)} free on {{host}}, or reserve less"
+        yield Filter(Refusal("cpu", *_has(words), remedy), free < cpu_millis, free, room=True)
+    remedy = "stop tasks on {host}, or add a host"
+    full = hosts.addresses_free <= 0
+    yield Filter(Refusal("address", *_has("no address left for another task"), remedy), full, room=True)
+
+
+def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Hindrances]:
+    """One sentence for all hosts, each by the first filter that refuses it: "no host fits: host-1 is cordoned; 7 hosts
+    have less than ...". With what of it planners act on."""
+    if not hosts.count:
+        return "no host fits: the cluster has none", ()
+    left = np.ones(hosts.count, dtype=np.bool_)
+    groups: dict[str, tuple[Refusal, Flags, int | None]] = {}
+    for one in filters:
+        here = one.refuses & left
+        if not here.any():
+            continue
+        left &= ~here
+        best = None if one.free is None else max(int(one.free[here].max()), 0)
+        _, before, _ = groups.get(one.refusal.kind, (one.refusal, here, None))
+        groups[one.refusal.kind] = (one.refusal, here | before, best)
+    parts = []
+    for kind, (refusal, here, best) in groups.items():
+        count = int(here.sum())
+        names = hosts.names(here, NAMES_SHOWN_MAX) if count <= NAMES_SHOWN_MAX else [""] * count
+        verb = refusal.verb_one if count == 1 else refusal.verb_many
+        rest = "" if best is None else f" ({'it has' if count == 1 else 'the most is'} {amount_text(kind, best)})"
+        parts.append((-count, kind, f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} {verb}{rest}"))
+    hindrances = {refusal.hindrance for refusal, _, _ in groups.values()} - {objects.HINDRANCE_UNSPECIFIED}
+    return f"no host fits: {'; '.join(text for _, _, text in sorted(parts))}", tuple(sorted(hindrances))
+
+
+def amount_text(kind: str, amount: int) -> str:
+    """Of a refusal's kind that has amounts."""
+    return bytes_text(amount) if kind == "memory" else cpu_text(amount)
+
+
+def _constraint_filter(hosts: Hosts, constraint: constraints.Constraint) -> Filter:
+    why = constraint.refusal()
+    remedy = "choose other hosts in deploy.placement.constraints"
+    if constraint.key.startswith(constraints.LABEL_PREFIX):
+        label = constraint.key.removeprefix(constraints.LABEL_PREFIX)
+        change = f"{label}={constraint.value}" if constraint.equal else f"{label}-"
+        remedy = f"`fairway node label {{host}} {change}`"
+    return Filter(Refusal(why, why, why.replace("does not", "do not", 1), remedy), ~hosts.accepting(constraint))
+
+
+def _architecture_filters(hosts: Hosts, needs: str) -> Iterator[Filter]:
+    column, values = hosts.column("architecture", lambda node: node.description.architecture)
+    for number, has in enumerate(values):
+        if has and has != needs:
+            words = f"the architecture {has} (the image is for {needs})"
+            refusal = Refusal(f"architecture {has}", *_has(words), f"load an image for {has}")
+            yield Filter(refusal, column == number)
+
+
+def _has(words: str) -> tuple[str, str]:
+    return f"has {words}", f"have {words}"
+
+
+def _listens(port: HostPort, node: objects.Node) -> bool:
+    return listens(node, port)
+
+
+def _lacks(need: str, node: objects.Node) -> bool:
+    if need == HOST_NETWORK and node.description.HasField("permissions"):
+        return False  # filters.py knows more
+    return need in node.description.lacks
+
+
+LACKING = {
+    SCTP: Refusal("sctp", *_has("a kernel without SCTP"), "load the kernel module sctp on {host}"),
+    HOST_NETWORK: Refusal(
+        "host network",
+        "does not let tasks share its network",
+        "do not let tasks share their network",
+        "set network.host_network_allowed = true in {host}'s fairwayd.toml",
+    ),
+    USER_NAMESPACES: Refusal(
+        USER_NAMESPACES,
+        *_has("no user namespaces for tasks"),
+        "give {host} Linux 5.19 or newer and containerd.user_ids_first in its fairwayd.toml; its log says more",
+    ),
+    APPARMOR: Refusal(APPARMOR, *_has("a kernel without AppArmor"), "turn AppArmor on in the kernel of {host}"),
+}
+
+
+# Why hosts do not take a task for the devices that it asks for: they do not have them, or tasks hold them.
+
+
+DEVICES_SHOWN_MAX = 4
+HOLDERS_SHOWN_MAX = 3
+
+
+def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Filter]:
+    """Those that no end of tasks would help first. Nothing where nothing is asked for."""
+    if not requests:
+        return
+    by_kind: dict[str, list[int]] = {}
+    for number, request in enumerate(requests):
+        by_kind.setdefault(request.kind, []).append(number)
+    lacking = np.zeros(hosts.count, dtype=np.bool_)
+    for numbers in by_kind.values():
+        of_kind = [requests[number] for number in numbers]
+        lacks = _lacking(hosts, of_kind)
+        yield _filter(of_kind, lacks)
+        lacking |= lacks
+    if len(by_kind) > 1:  # devices of two kinds may be the same thing
+        together = _lacking(hosts, requests) & ~lacking
+        yield _filter(requests, together)
+        lacking |= together
+    held = np.zeros(hosts.count, dtype=np.bool_)
+    for row in hosts.devices.rows:
+        held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
+    words = f"have {_asked(requests)} left, as tasks hold them"
+    refusal = Refusal("devices held", f"does not {words}", f"do not {words}", _REMEDY, hindrance=DEVICES_HELD)
+    yield Filter(refusal, held, room=True, told=lambda row: _told(hosts, row, requests, refusal, tenant))
+
+
+_REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
+
+
+def _filter(requests: Requests, lacks: Flags) -> Filter:
+    words = f"have {_asked(requests)}"
+    remedy = "give {host} such a device with a CDI specification (`fairway node show {host}` lists those it has)"
+    return Filter(Refusal(f"devices {_asked(requests)}", f"does not {words}", f"do not {words}", remedy), lacks)
+
+
+def _lacking(hosts: Hosts, requests: Requests) -> Flags:
+    lacks = np.ones(hosts.count, dtype=np.bool_)
+    for row in hosts.devices.rows:
+        lacks[row] = not hosts.devices.possible(row, requests)
+    return lacks
+
+
+def _asked(requests: Requests) -> str:
+    return " and ".join(dict.fromkeys(request_words(request) for request in requests))
+
+
+def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
+    """With who holds what on that host, as far as the tenant may know."""
+    found = [
+        f"{name} by {names_text([name_for(tenant, holder.task) for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
+        for name, holders in hosts.devices.holders_of(row, requests)
+    ]
+    more = [f"{len(found) - DEVICES_SHOWN_MAX} more"] if len(found) > DEVICES_SHOWN_MAX else []
+    words = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
+    return replace(refusal, verb_one=words)
+
+
+# Which hosts lack the runtime that a task asks for by name.
+
+
+def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[Filter]:
+    """None where all hosts have it."""
+    wanted = container.isolation.runtime
+    if not wanted:
+        return
+    column, has = hosts.column(f"runtime {wanted}", lambda node: wanted in (node.description.runtimes or (RUNC,)))
+    if False in has:
+        words = f"no runtime {wanted}"
+        remedy = f"install {wanted} on {{host}}, and name it in containerd.runtimes of its fairwayd.toml"
+        yield Filter(Refusal(words, f"has {words}", f"have {words}", remedy), column == has.index(False))
+
+
+# Which hosts do not allow what a task asks of them.
+
+
+def permission_filters(
+    hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission], isolated: bool
+) -> Iterator[Filter]:
+    """One for each thing that some host does not allow; none for tasks that ask for nothing."""
+    asked = asks(spec_of(task).container)
+    if not asked:
+        return
+    asker = replace(Asker.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
+    key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
+    column, lacking = hosts.column(key, lambda node: frozenset(refused_on(node, asked, asker, permissions)))
+    for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
+        refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
+        words = f"let it {ask.words}"
+        remedy = f"`{ask.command(asker, '{host}')}`"
+        yield Filter(Refusal(words, f"does not {words}", f"do not {words}", remedy), refuses)

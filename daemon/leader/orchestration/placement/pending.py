@@ -1,0 +1,100 @@
+"""Pending tasks in the order of their turn, at the cost of those that a plan gets to. Pure."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from daemon.leader.orchestration.placement.priority import Precedences, Unit
+from daemon.state.draft import Draft
+from daemon.state.pending_reasons import Hindrances
+from daemon.state.tasks import age_key, pending
+from proto.objects_pb2 import Task
+from raft.derived import SortedRows
+from raft.view import whole
+
+
+class Waiting(NamedTuple):
+    """A pending task, with what a plan asks of thousands of them."""
+
+    age: tuple[int, str]  # sorts them, and differs between any two
+    task: Task
+    not_before_unix_ms: int
+    slot: int
+    version: tuple[int, str, str] | None  # generation, image and zone; None where it takes over from another task
+    reason: tuple[str, Hindrances]
+
+    @classmethod
+    def of(cls, task: Task) -> Waiting:
+        version = None if task.inherits or task.HasField("move") else (task.generation, task.image_digest, task.zone)
+        reason = task.status.message, tuple(task.status.hindrances)
+        return cls(age_key(task), task, task.not_before_unix_ms, task.slot, version, reason)
+
+
+class Lines:
+    """For `Table.derived`, of tasks: the pending ones of each service, oldest first."""
+
+    def __init__(self) -> None:
+        self.by_service: dict[str, SortedRows[Waiting]] = {}
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        if before is not None and pending(before):
+            self.by_service[before.service_id].remove((age_key(before),))
+            if not self.by_service[before.service_id].rows:
+                del self.by_service[before.service_id]
+        if after is not None and pending(after):
+            self.by_service.setdefault(after.service_id, SortedRows()).add(Waiting.of(after))
+
+
+class Queue:
+    """Of one plan, as it has the tasks when this is made. `samples`: a task of each service that has pending ones."""
+
+    def __init__(self, draft: Draft, precedences: Precedences, is_known: Callable[[str], object]) -> None:
+        self._draft, self._precedences = draft, precedences
+        self._stored = whole(draft.store).table(Task).derived(Lines).by_service
+        self._changed = draft.changed(Task)
+        self._new: dict[str, list[Waiting]] = {}
+        for task in self._changed.values():
+            if task is not None and pending(task):
+                self._new.setdefault(task.service_id, []).append(Waiting.of(task))
+        firsts = {service_id: line.rows[0] for service_id, line in self._stored.items()}
+        firsts.update((service_id, line[0]) for service_id, line in self._new.items())
+        self.samples = [first.task for service_id, first in firsts.items() if is_known(service_id)]
+        self._settled: dict[str, Callable[[Waiting], bool]] = {}
+
+    def pass_over(self, service_id: str, settled: Callable[[Waiting], bool]) -> None:
+        """Leaves out those of its further tasks for which a try would change nothing."""
+        self._settled[service_id] = settled
+
+    def units(self) -> Iterator[Unit]:
+        """The highest priority first; then tenants take turns, each with its oldest."""
+        levels: dict[int, dict[str, list[Task]]] = {}
+        for task in self.samples:
+            levels.setdefault(self._precedences.priority(task), {}).setdefault(task.meta.tenant, []).append(task)
+        for priority in sorted(levels, reverse=True):
+            tenants = [self._of_tenant(samples) for samples in levels[priority].values()]
+            while turn := [(first, rest) for rest in tenants if (first := next(rest, None)) is not None]:
+                turn.sort(key=lambda each: each[0][0].age)
+                tenants = [rest for _, rest in turn]
+                yield from (self._precedences.unit([each.task for each in first]) for first, _ in turn)
+
+    def _of_tenant(self, samples: list[Task]) -> Iterator[list[Waiting]]:
+        """Units; a group has the place of its oldest task."""
+        alone: list[Iterator[list[Waiting]]] = []
+        groups: dict[tuple[str, str], list[Waiting]] = {}
+        for task in samples:
+            if group := self._precedences.of(task).group:
+                groups.setdefault((task.app, group), []).extend(self._due(task.service_id))
+            else:
+                alone.append([each] for each in self._due(task.service_id))
+        return heapq.merge(*alone, sorted(map(sorted, filter(None, groups.values()))))
+
+    def _due(self, service_id: str) -> Iterator[Waiting]:
+        stored = self._stored[service_id].rows if service_id in self._stored else ()
+        kept: Iterator[Waiting] = (each for each in stored if each.age[1] not in self._changed)
+        for each in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:
+            if each.not_before_unix_ms > self._draft.now_unix_ms:
+                self._draft.wake_at(each.not_before_unix_ms)
+            elif (settled := self._settled.get(service_id)) is None or not settled(each):
+                yield each

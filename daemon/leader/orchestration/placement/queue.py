@@ -1,0 +1,425 @@
+"""All pending tasks in their turn: placed, or with room being made for them, or with the reason why neither. Pure.
+
+Units (priority.py) are tried one after the other, each as a whole: a group holds nothing while one of its tasks fits
+nowhere, so two groups never wait for each other. Its tasks that wait for their next try do not hold up the others.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import chain
+
+from daemon.leader.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
+from daemon.leader.orchestration.placement.census import Census
+from daemon.leader.orchestration.placement.pending import Queue
+from daemon.leader.orchestration.placement.preemption import Preemption, Room, Spare
+from daemon.leader.orchestration.placement.priority import Precedences, Unit
+from daemon.leader.orchestration.placement.scheduler import Candidate, Placement, Scheduler
+from daemon.node.errors import Refused
+from daemon.state.budget import bounded, standing_of
+from daemon.state.companions import sharing_services
+from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.draft import WHOLE_BYTES_MAX, Draft
+from daemon.state.migration import moves
+from daemon.state.pending_reasons import Hindrances
+from daemon.state.services import takes_tasks
+from daemon.state.task_spec import size_with_spec, spec_of
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import assigned, ended, gone, serving, wanted
+from daemon.state.tenants import name_for
+from proto import objects_pb2 as objects
+from spec.placement import GROUP_TASKS_MAX
+from spec.words import names_text
+
+STARTING_A_HOST_MAX = 50  # however many hosts are lost at once, those that are left are not overrun
+STARTING_SHARE_MIN = 0.1  # of that, which a tenant gets however many tasks the others are starting
+STARTING_MS_MAX = 60_000  # what takes longer holds up nobody else
+TURN_MS = 1_000
+VICTIMS_PER_PASS_MAX = 64  # beyond, no further unit preempts in this plan
+UNITS_AHEAD_MAX = 200  # that are counted to answer a question
+PASS_WEIGHT_MAX = 400  # the unit is a new reason for a task, some 30 µs
+TASK_WEIGHT = 4  # of one that is placed
+HOSTS_PER_WEIGHT = 200  # all hosts are ranked once for each service
+_NOT_YET = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
+
+
+def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
+    """Assigns what can be assigned; what cannot carries the reason in `status.message`. Returns whether it has left
+    some to the next pass. Tries that change nothing do not count, or they could keep the others waiting for ever."""
+    if draft.full:
+        return False
+    turns = Turns(draft, nodes)
+    if turns.first is None:
+        return False
+    starts, weight, service_ids = _Starts(draft, turns), 0, set()
+    for unit in turns.in_turn():
+        if weight >= PASS_WEIGHT_MAX:
+            return True
+        if draft.full or (len(unit.tasks) > 1 and not draft.has_room(_size_bytes(unit))):
+            draft.wake_at(draft.now_unix_ms)
+            break
+        first = unit.tasks[0]
+        before = turns.mark()
+        unit_weight = draft.isolate(first.service_id, _place_unit, draft, turns, starts, unit)
+        if unit_weight is None:
+            turns.undo(before)
+            turns.queue.pass_over(first.service_id, lambda _: True)
+        elif unit_weight:
+            weight += unit_weight
+            weight += 0 if first.service_id in service_ids else TASK_WEIGHT + len(nodes) // HOSTS_PER_WEIGHT
+            service_ids.add(first.service_id)
+    return False
+
+
+def _place_unit(draft: Draft, turns: Turns, starts: _Starts, unit: Unit) -> int:
+    """Returns the weight of the changes."""
+    first = unit.tasks[0]
+    if starts.allow(first.meta.tenant):
+        found = turns.attempt(unit)
+        turns.pass_over_refused(first)
+    else:
+        draft.wake_at(draft.now_unix_ms + TURN_MS)
+        found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
+        turns.queue.pass_over(first.service_id, lambda each: each.reason == (_NOT_YET, ()))
+    starts.count(first.meta.tenant, len(found.placed))
+    return len(unit.tasks) * (TASK_WEIGHT if found.placed else 1) if found.into(draft, turns.precedences) else 0
+
+
+class _Starts:
+    """How many tasks of each tenant are starting. The stored ones are counted only where the limit is in reach."""
+
+    def __init__(self, draft: Draft, turns: Turns) -> None:
+        self._draft = draft
+        self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
+        self._uncounted = turns.census.where(_starting)
+        self._counts: Counter[str] = Counter()
+
+    def allow(self, tenant: str) -> bool:
+        if not self._max or self._counts.total() + len(self._uncounted) < self._max:
+            return True
+        since_unix_ms = self._draft.now_unix_ms - STARTING_MS_MAX
+        self._counts.update(task.meta.tenant for task in self._uncounted if task.meta.updated_unix_ms > since_unix_ms)
+        self._uncounted = []
+        return self._counts.total() < self._max or self._counts[tenant] < self._max * STARTING_SHARE_MIN
+
+    def count(self, tenant: str, tasks: int) -> None:
+        self._counts[tenant] += tasks
+
+
+@dataclass
+class Attempt:
+    """What became of a unit: it is placed where there are neither `rooms` nor `reasons` (by task id); otherwise nothing
+    of it is."""
+
+    placed: list[tuple[Candidate, objects.Node, objects.Lease, str]] = field(default_factory=list)
+    rooms: list[Room] = field(default_factory=list)
+    reasons: dict[str, str] = field(default_factory=dict)
+    hindrances: Hindrances = ()  # what of the reasons planners act on
+    devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
+
+    def into(self, draft: Draft, precedences: Precedences) -> bool:
+        """Makes it part of the plan; whether that changes anything."""
+        changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
+        for room in self.rooms:
+            for victim in room.victims:
+                _preempt(draft, victim, room.task, precedences)
+        if not self.rooms and not self.reasons:
+            for candidate, node, lease, address in self.placed:
+                assign(draft, candidate, node, lease, address, self.devices[candidate.task.meta.id])
+        for identifier, reason in self.reasons.items():
+            task = draft.get(objects.Task, identifier)
+            if task is None or (reason, [*self.hindrances]) == (task.status.message, [*task.status.hindrances]):
+                continue
+            status = draft.edit(task).status
+            status.message, status.hindrances[:] = reason, self.hindrances
+            changes = True
+        return changes
+
+
+class Turns:
+    """The units of one plan, and what they have taken so far."""
+
+    def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
+        self._draft = draft
+        self._nodes = nodes
+        self.census = Census(draft, nodes)
+        self.precedences = Precedences(self._service, self._one_of_each_priority(), draft.store.table(objects.Tenant))
+        self.queue = Queue(draft, self.precedences, self._service)
+        self._units = self.queue.units()
+        self.first = next(self._units, None)
+        self._quotas = self.census.quotas(self.queue.samples if self.first is not None else ())
+        self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
+        self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
+        # By version of a service: when a task was refused, and why. So are its others, until something is placed.
+        self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
+        self._ahead = 0  # units that `take_ahead` has counted
+        self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
+
+    def in_turn(self) -> Iterator[Unit]:
+        """Once, and in place of `units`."""
+        return chain([self.first] if self.first is not None else [], self._units)
+
+    @cached_property
+    def units(self) -> list[Unit]:
+        return list(self.in_turn())
+
+    @property
+    def scheduler(self) -> Scheduler:
+        return self.census.scheduler
+
+    @cached_property
+    def _preemption(self) -> Preemption:
+        return Preemption(self.scheduler, self._in_the_way(), self.precedences, self._spare)
+
+    def _one_of_each_priority(self) -> Iterator[objects.Service]:
+        table = self._draft.store.table(objects.Service)
+        for key in table.group_keys(_priority):
+            yield table.grouped(_priority, key)[0]
+
+    def _in_the_way(self) -> Iterator[objects.Task]:
+        """Tasks that end anyway, and those of a lower priority than the first unit's."""
+        assert self.first is not None
+        table, highest = self._draft.store.table(objects.Service), self.first.precedence.priority
+        lower: dict[str, None] = {}
+        for key in table.group_keys(_priority):
+            services = table.grouped(_priority, key)
+            if self.precedences.of_service(services[0]).priority < highest:
+                lower.update(dict.fromkeys(each.meta.id for each in services))
+        lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # it may have gone back to another priority
+        yield from self.census.of_services(lower)
+        yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
+
+    def attempt(self, unit: Unit) -> Attempt:
+        """Counts what it places or promises; nothing where it does not fit as a whole."""
+        before, first = self.mark(), unit.tasks[0]
+        key = (first.service_id, first.generation, first.image_digest, first.zone)
+        plain = not unit.precedence.group and begins_afresh(self._draft, first)
+        if plain and (known := self._refused.get(key)) is not None and known[0] == before:
+            return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
+        may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
+        found = Attempt()
+        failed, reason = unit.tasks[0], _too_large(unit)
+        if not reason:
+            for task in unit.tasks:
+                failed, reason = task, self._step(task, found, len(unit.tasks) == 1, may_preempt)
+                if reason:
+                    break
+        if reason and plain and ignores_slots(spec_of(first)):
+            self._refused[key] = (before, reason, found.hindrances)
+        if not reason and not found.rooms:
+            failed, reason = self._lease(found)
+        if reason:
+            self.undo(before)
+            if not may_preempt:
+                self._draft.wake_at(self._draft.now_unix_ms)
+            return Attempt(reasons=_reasons(unit, failed, reason), hindrances=found.hindrances)
+        for room in found.rooms:
+            failed, reason = room.task, _waits(room)
+            found.reasons.update(_reasons(unit, failed, reason))
+        for room in found.rooms:
+            found.reasons[room.task.meta.id] = _waits(room)
+        return found
+
+    def pass_over_refused(self, task: objects.Task) -> None:
+        """If the task's version has just been refused, those of its further tasks that say so already are not tried."""
+        service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
+        known = self._refused.get((service_id, *version))
+        if known is None or known[0] != self.mark() or self._passed_over.get(service_id) == (version, known[1:]):
+            return
+        self._passed_over[service_id] = version, known[1:]
+        reason = known[1], tuple(known[2])
+        held = self.census.slots_on_hosts(service_id)
+        self.queue.pass_over(
+            service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
+        )
+
+    def take_ahead(self, priority: int) -> None:
+        """Counts what the units of a higher priority take, as far as there are not too many of them."""
+        while self._ahead < min(len(self.units), UNITS_AHEAD_MAX):
+            unit = self.units[self._ahead]
+            if unit.precedence.priority <= priority:
+                return
+            self.attempt(unit)
+            self._ahead += 1
+
+    def unit_of(self, task: objects.Task) -> Unit | None:
+        """None where it is not its turn."""
+        return next((unit for unit in self.units if any(each.meta.id == task.meta.id for each in unit.tasks)), None)
+
+    def look(self, unit: Unit) -> Attempt:
+        """What `attempt` would find; counts nothing."""
+        before = self.mark()
+        found = self.attempt(unit)
+        self.undo(before)
+        return found
+
+    def mark(self) -> tuple[int, int, int]:
+        return self.scheduler.placed_count, self._preemption.victim_count, self._quotas.taken_count
+
+    def undo(self, before: tuple[int, int, int]) -> None:
+        placed_count, victim_count, taken_count = before
+        self.scheduler.undo(placed_count)
+        self._preemption.undo(victim_count)
+        self._quotas.undo(taken_count)
+
+    def _step(self, task: objects.Task, found: Attempt, alone: bool, may_preempt: bool) -> str:
+        """One task of a unit; empty where it is placed or promised a host, else why not."""
+        service = self._service(task.service_id)
+        if service is None:
+            return "its service is removed"
+        if service.meta.id not in self._held:
+            held = held_back(self._draft, service)
+            tasks = self._draft.tasks_of(service.meta.id) if held is not None else ()
+            self._held[service.meta.id] = held, begun_versions(tasks)
+        held, begun = self._held[service.meta.id]
+        held = None if task.generation in begun else held
+        candidate = held if held is not None else candidate_of(self._draft, service, task, self._nodes)
+        if isinstance(candidate, str):
+            return candidate
+        candidate = _with_volumes_of(candidate, found)
+        if over := self._quotas.refusal(task):
+            return over
+        placement = self._place(candidate)
+        if placement.node is not None:
+            self._quotas.take(task)
+            found.placed.append((candidate, placement.node, objects.Lease(), ""))
+            return ""
+        key = _shape(candidate)
+        if may_preempt and not moves(task) and key not in self._nowhere:
+            room = self._preemption.make_room(candidate)
+            if room is not None:
+                self._quotas.take(task)
+                found.placed.append((candidate, room.node, objects.Lease(), ""))
+                found.rooms.append(room)
+                return ""
+            if alone:  # else there may be more when the rest of its group has given back what it took
+                self._nowhere.add(key)
+        found.hindrances = placement.hindrances
+        return placement.reason
+
+    def _place(self, candidate: Candidate) -> Placement:
+        if candidate.home and not candidate.node_id:
+            at_home = self.scheduler.place(replace(candidate, node_id=candidate.home))
+            if at_home.node is not None:
+                return at_home
+        return self.scheduler.place(candidate)
+
+    def _lease(self, found: Attempt) -> tuple[objects.Task, str]:
+        """Addresses, devices and room in pools for all of them, before anything is assigned."""
+        volumes: dict[str, list[objects.Volume]] = {}  # by node id
+        for number, (candidate, node, _, _) in enumerate(found.placed):
+            if new := unplaced(candidate.volumes):
+                volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
+                if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
+                    return candidate.task, f"{node.meta.name} {refusal.verb_one}"
+            try:
+                devices = self.scheduler.hosts.devices.held_by(candidate.task.meta.id)
+                self._draft.leases.devices(node, devices, candidate.task.meta.id)
+                lease, address = self._draft.leases.task_address(node, candidate.task.meta.id)
+            except Refused as refused:
+                return candidate.task, refused.message
+            found.placed[number] = (candidate, node, lease, address)
+            found.devices[candidate.task.meta.id] = devices
+        return objects.Task(), ""
+
+    def _spare(self, service_id: str) -> Spare:
+        service = self._service(service_id)
+        tasks = self._draft.tasks_of(service_id)
+        ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
+        rooms = [
+            standing_of(each, self._draft.tasks_of(each.meta.id), self._nodes).room
+            for each in ending
+            if bounded(each.spec)
+        ]
+        if rooms:
+            return Spare(min(rooms), True)
+        return Spare(len({task.slot for task in tasks if serving(task)}) - 1, False)
+
+    def _service(self, service_id: str) -> objects.Service | None:
+        return self._draft.get(objects.Service, service_id)
+
+
+def _priority(service: objects.Service) -> tuple[tuple[str, int]]:
+    return ((service.meta.tenant, service.spec.precedence.priority),)
+
+
+def _starting(task: objects.Task) -> bool:
+    return task.status.state < objects.TASK_STATE_RUNNING and assigned(task) and wanted(task)
+
+
+def _ending(task: objects.Task) -> bool:
+    return not gone(task) and (ended(task) or not wanted(task))
+
+
+def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:
+    priority, own = precedences.priority(task), precedences.priority(victim)
+    name = name_for(victim.meta.tenant, task)
+    stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {own}")
+    edited = draft.edit(victim)
+    edited.preempted.task_id, edited.preempted.task = task.meta.id, name
+    edited.preempted.priority, edited.preempted.own_priority = priority, own
+
+
+def _too_large(unit: Unit) -> str:
+    count = len(unit.tasks)
+    if count > GROUP_TASKS_MAX:
+        return f"{count} tasks of the group are pending, and at most {GROUP_TASKS_MAX} can be placed together"
+    if count > 1 and (size := _size_bytes(unit)) > WHOLE_BYTES_MAX:
+        limit = f"at most {WHOLE_BYTES_MAX >> 10} KiB can be placed together"
+        return f"the {count} tasks of the group have {size >> 10} KiB of settings, and {limit}"
+    return ""
+
+
+def _size_bytes(unit: Unit) -> int:
+    return sum(map(size_with_spec, unit.tasks))
+
+
+def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
+    """For each of a unit's tasks, where one is why none is placed."""
+    if not unit.precedence.group:
+        return {failed.meta.id: reason}
+    whole = f"its group {unit.precedence.group} is placed as a whole"
+    reasons = {task.meta.id: f"{whole}, and {failed.meta.name} is not: {reason}" for task in unit.tasks}
+    reasons[failed.meta.id] = f"{reason}; {whole}" if len(unit.tasks) > 1 else reason
+    return reasons
+
+
+def ends_for(room: Room) -> list[str]:
+    """Names of the tasks whose end makes that room."""
+    for_it = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
+    return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(for_it or room.ending)])
+
+
+def _waits(room: Room) -> str:
+    names = ends_for(room)
+    verb = "has" if len(names) == 1 else "have"
+    return f"waits until {names_text(names, 'tasks')} on {room.node.meta.name} {verb} ended, which makes room for it"
+
+
+def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
+    """The same, bound to where earlier tasks of its unit will have a volume that it uses too."""
+    where = {
+        volume.meta.id: node.meta.id
+        for other, node, _, _ in (found.placed if candidate.volumes else ())
+        for volume in other.volumes
+    }
+    if not where:
+        return candidate
+    volumes = []
+    for volume in candidate.volumes:
+        bound = objects.Volume()
+        bound.CopyFrom(volume)
+        bound.node_id = volume.node_id or where.get(volume.meta.id, "")
+        volumes.append(bound)
+    return replace(candidate, volumes=volumes)
+
+
+def _shape(candidate: Candidate) -> tuple[object, ...]:
+    """Tasks with the same one fit the same hosts."""
+    task = candidate.task
+    tied = tuple(volume.meta.id for volume in candidate.volumes)
+    slot = task.slot if spec_of(task).HasField("placement") else 0
+    return (task.service_id, task.generation, candidate.image.manifest_digest, candidate.node_id, tied, slot, task.zone)

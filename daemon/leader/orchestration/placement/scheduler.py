@@ -1,0 +1,381 @@
+"""Which host a task goes to, or in words why to none. Pure: from a snapshot to placements.
+
+A host must pass every filter (filters.py, affinity.py). Those that do are ranked, level by level
+(ranking.py): where its service has not failed again and again lately (a broken host would draw every task, as
+none stays on it); what the service prefers to be near; the fewest of its tasks in the groups of hosts that it is to be
+spread over, then on the host itself, then, where it says nothing of spreading, in the zone (`node.labels.zone`); the
+least reserved, in tenths of a host; its image there already; the least reserved exactly; the fewest tasks. A service
+that packs takes the fullest host that has room, rather than the one with the fewest of its tasks or the least
+reserved. Ties go by name, so every run decides the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from daemon.leader.orchestration.placement.affinity import Rules
+from daemon.leader.orchestration.placement.filters import (
+    Filter,
+    device_filters,
+    explain,
+    fixed_filters,
+    listener_filters,
+    needs_of,
+    permission_filters,
+    pool_filters,
+    room_filters,
+    runtime_filters,
+    volume_filters,
+)
+from daemon.leader.orchestration.placement.host_table import HostTable
+from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
+from daemon.leader.orchestration.placement.ranking import Board
+from daemon.leader.orchestration.placement.task_locations import Whereabouts
+from daemon.node.errors import Refused
+from daemon.node.host.conditions import DISK
+from daemon.state import constraints
+from daemon.state.leases import HostPort, host_ports
+from daemon.state.pending_reasons import Hindrances, Refusal
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import ended, gone, resumable, wanted
+from proto import objects_pb2 as objects
+from spec.words import names_text
+
+FAILURE_WINDOW_MS = 300_000
+
+Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes or its large spec
+# A task; and the slots and rows of others of its version, which like it are alive and hold no port or device.
+Related = tuple[objects.Task, list[tuple[int, int]]]
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """A task that needs a host. `volumes`: those it uses, by name; one that has a host ties the task to it.
+    `node_id`: the only host that it may be on, of a service that follows hosts or shares namespaces with the task
+    `shares_with`; else empty. `home`: the host that it goes to if it can, since data that it takes over are there."""
+
+    task: objects.Task
+    image: objects.Image
+    volumes: Sequence[objects.Volume] = ()
+    node_id: str = ""
+    shares_with: str = ""
+    home: str = ""
+    barred: Barred = ()
+
+
+@dataclass(frozen=True)
+class Placement:
+    """A host, or why there is none: in words, and what of it planners act on."""
+
+    node: objects.Node | None
+    reason: str = ""
+    hindrances: Hindrances = ()
+
+
+@dataclass(frozen=True)
+class Fixed:
+    """What is the same for all tasks of a version of a service within a plan."""
+
+    filters: list[Filter]
+    allowed: Flags
+    image_absent: Numbers | None  # None: no host is known to have it, or all are
+
+
+class Scheduler:
+    """One pass: knows what is reserved on every node, and counts in what it places."""
+
+    def __init__(
+        self,
+        nodes: Iterable[objects.Node] | Hosts,
+        tasks: Iterable[objects.Task],
+        now_unix_ms: int = 0,
+        permissions: Sequence[objects.Permission] = (),
+        isolated: Container[str] = (),
+        related: Callable[[objects.Task], Iterable[Related]] = lambda task: (),
+    ) -> None:
+        """`isolated`: the names of those tenants. `related`: those that matter to a task, of the tasks that are not in
+        `tasks` and whose amounts `nodes` has already (census.py)."""
+        self._related = related
+        self._permissions, self._isolated = permissions, isolated
+        self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
+        self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
+        self._fixed: dict[tuple[str, int, str, Barred, str], Fixed] = {}
+        self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
+        self._log: list[int] = []  # the host of each task that was placed
+        self._placed: list[objects.Task] = []  # these tasks
+        self._boards: dict[tuple[object, ...], Board] = {}
+        self._said: dict[tuple[object, ...], tuple[int, tuple[str, Hindrances]]] = {}
+        self._where = Whereabouts(self.hosts, self._boards.clear)
+        for task in tasks:
+            self._count(task)
+
+    def place(self, candidate: Candidate) -> Placement:
+        """Chooses a host and counts the task as placed there."""
+        tied = self._tied_to(candidate)
+        if isinstance(tied, Placement):
+            return tied
+        try:
+            fixed = self._fixed_of(candidate)
+        except Refused as error:
+            return Placement(None, error.message)
+        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best(candidate, fixed)
+        if best is None:
+            return Placement(None, *self._explain(candidate, tied, fixed))
+        self.promise(best, candidate.task)
+        return Placement(self.hosts.nodes[best])
+
+    def promise(self, host: int, task: objects.Task) -> None:
+        """Counts the task as placed on that row, whether or not there is room as yet."""
+        self._meet(task)
+        self._add(host, task)
+        if asked := spec_of(task).resources.devices:
+            self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, asked) or ())
+        self._log.append(host)
+        self._placed.append(task)
+
+    @property
+    def placed_count(self) -> int:
+        """How many tasks were placed so far: what `undo` can go back to."""
+        return len(self._log)
+
+    def undo(self, placed_count: int) -> None:
+        """Takes back all placements after the first so many."""
+        if len(self._log) == placed_count:
+            return
+        while len(self._log) > placed_count:
+            host, task = self._log.pop(), self._placed.pop()
+            resources = spec_of(task).resources
+            cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+            self.hosts.remove(host, cpu, memory, self.ports_of(task))
+            self.hosts.devices.release(task.meta.id)
+            if wanted(task):
+                self._where.of(task.service_id).remove_last(task.slot)
+        self._boards.clear()  # which take room for something that only shrinks
+        self._said.clear()
+
+    def fits_but_for_room(self, candidate: Candidate) -> Flags:
+        """By host: whether nothing keeps the task from it but what ends with the tasks there."""
+        return self._fits(candidate, with_room=False)
+
+    def fits(self, candidate: Candidate) -> Flags:
+        """By host: whether nothing keeps the task from it."""
+        return self._fits(candidate, with_room=True)
+
+    def liking(self, task: objects.Task) -> Numbers:
+        """By host: how much of what the task prefers to be near it has."""
+        self._meet(task)
+        return self._where.rules(task).liking()
+
+    def tasks_of(self, service_id: str) -> ServiceTasks:
+        """Where the tasks of a service are, with those that were placed."""
+        return self._where.of(service_id)
+
+    def move(self, task: objects.Task, source: int, target: int) -> None:
+        """Counts a task that is on one row as being on another one."""
+        resources, ports = spec_of(task).resources, self.ports_of(task)
+        amounts = (resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
+        self.hosts.remove(source, *amounts)
+        self.hosts.add(target, *amounts)
+        self._where.of(task.service_id).move(task.slot, source, target)
+        self._boards.clear()
+        self._said.clear()
+
+    def _fits(self, candidate: Candidate, with_room: bool) -> Flags:
+        tied = self._tied_to(candidate)
+        fits = np.zeros(self.hosts.count, dtype=np.bool_)
+        if isinstance(tied, Placement):
+            return fits
+        try:
+            filters = self._filters(candidate.task, self._fixed_of(candidate))
+        except Refused:
+            return fits
+        fits[slice(None) if tied is None else tied] = True
+        for one in filters:
+            if with_room or not one.room:
+                fits &= ~one.refuses
+        return fits
+
+    def examine(
+        self, candidate: Candidate, among: Iterable[str] | None = None
+    ) -> list[tuple[objects.Node, list[Refusal]]]:
+        """All hosts by name, or those with these ids, each with everything that keeps the task from it; nothing where
+        it fits. Places nothing. Raises Refused where the task can be on no host whatever the hosts are."""
+        tied = self._tied_to(candidate)
+        if isinstance(tied, Placement):
+            raise Refused(tied.reason)
+        filters = self._filters(candidate.task, self._fixed_of(candidate))
+        found = []
+        for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
+            refusals = list(dict.fromkeys(one.of(host) for one in filters if one.refuses[host]))
+            if candidate.node_id and host != tied:
+                refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
+            elif tied is not None and host != tied:
+                words = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
+                refusals.insert(0, Refusal("volume", f"does {words}", f"do {words}"))
+            found.append((self.hosts.nodes[host], refusals))
+        return found
+
+    def _count(self, task: objects.Task, taken: bool = False) -> None:
+        """`taken`: `hosts` has its amounts already."""
+        host = self.hosts.index.get(task.node_id)
+        if host is None:
+            return
+        if task.devices and not gone(task):
+            self.hosts.devices.hold(host, task, task.devices)
+        # The room of a resumable task is kept until its host has reported it.
+        if not ended(task) or (resumable(task) and self.hosts.nodes[host].state != objects.NODE_STATE_DOWN):
+            self._add(host, task, taken)
+            return
+        self.hosts.addresses_free[host] -= not (taken or gone(task))
+        lately = task.meta.updated_unix_ms > self._failed_since_unix_ms
+        if task.status.state == objects.TASK_STATE_FAILED and lately and not task.status.end_unseen:
+            self._where.of(task.service_id).add_failure(host)
+
+    def _add(self, host: int, task: objects.Task, taken: bool = False) -> None:
+        if not taken:
+            resources = spec_of(task).resources
+            self.hosts.take(host, resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1)
+        self.hosts.add_ports(host, self.ports_of(task))
+        if wanted(task):
+            self._where.add(host, task)
+
+    def _meet(self, task: objects.Task) -> None:
+        for other, alike in self._related(task):
+            self._count(other, taken=True)
+            if alike:
+                self._where.add_alike(other.service_id, alike)
+
+    def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
+        """What the task publishes on its host; read once a version of a service."""
+        key = (task.service_id, task.generation)
+        known = self._ports.get(key)
+        if known is None:
+            known = self._ports[key] = host_ports(spec_of(task))
+        return known
+
+    def _fixed_of(self, candidate: Candidate) -> Fixed:
+        task = candidate.task
+        self._meet(task)
+        key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred, task.zone)
+        known = self._fixed.get(key)
+        if known is None:
+            wanted_constraints = constraints.of_task(task)
+            filters = [*pool_filters(self.hosts, task.meta.tenant)]
+            filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(spec_of(task)))
+            if spec_of(task).job.once and any(volume.node_id for volume in candidate.volumes):
+                filters = [each for each in filters if each.refusal.kind != DISK]  # it may be there to free space
+            filters += runtime_filters(self.hosts, spec_of(task).container)
+            filters += listener_filters(self.hosts, self.ports_of(task))
+            filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
+            filters += volume_filters(self.hosts, candidate.barred)
+            allowed = np.ones(self.hosts.count, dtype=np.bool_)
+            for one in filters:
+                allowed &= ~one.refuses
+            known = self._fixed[key] = Fixed(filters, allowed, self.hosts.without(candidate.image))
+        return known
+
+    def _filters(self, task: objects.Task, fixed: Fixed) -> list[Filter]:
+        return [*fixed.filters, *self._moving_filters(task, self._where.rules(task))]
+
+    def _moving_filters(self, task: objects.Task, rules: Rules) -> list[Filter]:
+        """Those that placing other tasks changes."""
+        resources = spec_of(task).resources
+        cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+        devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
+        return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
+
+    def _tied_place(self, task: objects.Task, fixed: Fixed, host: int) -> int | None:
+        if not fixed.allowed[host] or any(
+            one.refuses[host] for one in self._moving_filters(task, self._where.rules(task))
+        ):
+            return None
+        return host
+
+    def _best(self, candidate: Candidate, fixed: Fixed) -> int | None:
+        task = candidate.task
+        resources = spec_of(task).resources
+        asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
+        key = (
+            task.service_id,
+            task.generation,
+            candidate.image.manifest_digest,
+            *asked,
+            candidate.barred,
+            task.zone,
+            len(self._where.guards_against(task)),
+        )
+        if spec_of(task).HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
+            return self._board(task, fixed).best()  # the rules do not count its own slot: a board of its own
+        board = self._boards.get(key)
+        if board is None:
+            board = self._boards[key] = self._board(task, fixed)
+        return board.best()
+
+    def _board(self, task: objects.Task, fixed: Fixed) -> Board:
+        rules = self._where.rules(task)
+        return Board(
+            self.hosts,
+            task,
+            self.ports_of(task),
+            rules,
+            fixed.allowed,
+            fixed.image_absent,
+            lambda: self._moving_filters(task, rules),
+            self._log,
+        )
+
+    def _tied_to(self, candidate: Candidate) -> int | Placement | None:
+        """The one host that it is for or that holds its volumes, or why there is none such; None: it is free."""
+        by_node: dict[str, list[str]] = {}
+        if candidate.node_id:
+            return self.hosts.index[candidate.node_id]
+        for volume in candidate.volumes:
+            if volume.node_id:
+                by_node.setdefault(volume.node_id, []).append(volume.meta.name)
+        if not by_node:
+            return None
+        if len(by_node) > 1:
+            where = "; ".join(
+                f"{names_text(names, 'volumes')} on {self._node_name(node_id)}"
+                for node_id, names in sorted(by_node.items())
+            )
+            return Placement(None, f"its volumes are on different hosts: {where}")
+        ((node_id, names),) = by_node.items()
+        host = self.hosts.index.get(node_id)
+        if host is None:
+            return Placement(
+                None,
+                f"bound by volume {names_text(names, 'volumes')} to a host that is not in the cluster any more",
+            )
+        return host
+
+    def _explain(self, candidate: Candidate, tied: int | None, fixed: Fixed) -> tuple[str, Hindrances]:
+        task = candidate.task
+        if tied is not None:
+            name = self.hosts.nodes[tied].meta.name
+            refusal = next(one.of(tied) for one in self._filters(task, fixed) if one.refuses[tied])
+            hindrances = (refusal.hindrance,) if refusal.hindrance else ()
+            if candidate.node_id:
+                return f"{name}, which it is for, {refusal.verb_one}", hindrances
+            volumes = self._volumes_text(candidate)
+            return f"bound to {name} by volume {volumes}; {name} {refusal.verb_one}", hindrances
+        resources = spec_of(task).resources
+        asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
+        slot = task.slot if spec_of(task).HasField("placement") else 0  # else all its tasks are refused alike
+        version = (task.service_id, task.generation, candidate.image.manifest_digest)
+        key = (*version, slot, task.zone, *asked, candidate.barred)
+        placed, said = self._said.get(key, (-1, ("", ())))
+        if placed != len(self._log):
+            said = explain(self.hosts, self._filters(task, fixed))
+            self._said[key] = (len(self._log), said)
+        return said
+
+    def _volumes_text(self, candidate: Candidate) -> str:
+        return names_text([volume.meta.name for volume in candidate.volumes if volume.node_id], "volumes")
+
+    def _node_name(self, node_id: str) -> str:
+        host = self.hosts.index.get(node_id)
+        return self.hosts.nodes[host].meta.name if host is not None else "a host that is gone"

@@ -1,0 +1,86 @@
+"""Where the tasks of services are, and which services keep others away, as one plan has counted them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from daemon.leader.orchestration.placement.affinity import Guard, Rules, near
+from daemon.leader.orchestration.placement.hosts import Hosts, ServiceTasks
+from daemon.state.task_spec import spec_of
+from proto import objects_pb2 as objects
+
+Name = tuple[str, str, str]  # tenant, app, service
+
+
+class Whereabouts:
+    """`outdated` is called when rules that were given out know a service by another id, or as one without tasks."""
+
+    def __init__(self, hosts: Hosts, outdated: Callable[[], None]) -> None:
+        self._hosts = hosts
+        self._outdated = outdated
+        self._services: dict[str, ServiceTasks] = {}
+        self._uncounted: dict[str, list[tuple[int, int]]] = {}  # slot and host, of services nobody asked for as yet
+        self._ids: dict[Name, str] = {}
+        self._asked_for: set[Name] = set()  # by the rules of others
+        self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], Guard]] = {}
+        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
+
+    def add(self, host: int, task: objects.Task) -> None:
+        """A wanted task on that row."""
+        service_id = task.service_id
+        service = self._services.get(service_id)
+        if service is not None:
+            service.add(task.slot, host)
+        else:
+            self._uncounted.setdefault(service_id, []).append((task.slot, host))
+        if (service_id, task.generation) in self._guarded:
+            return
+        self._guarded.add((service_id, task.generation))
+        name = name_in_app(task, task.service)
+        if self._ids.get(name) != service_id:
+            if name in self._asked_for:
+                self._outdated()
+            self._ids[name] = service_id
+        for affinity in guarding(task):
+            guards = self._guards.setdefault(name_in_app(task, affinity.service), {})
+            key = (service_id, near(affinity))
+            if key not in guards:
+                guards[key] = Guard(task.service, key[1], self.of(service_id))
+
+    def add_alike(self, service_id: str, places: list[tuple[int, int]]) -> None:
+        """The slots and rows of further wanted tasks, of a version that `add` has seen."""
+        if (service := self._services.get(service_id)) is not None:
+            service.add_all(places)
+        else:
+            self._uncounted.setdefault(service_id, []).extend(places)
+
+    def of(self, service_id: str) -> ServiceTasks:
+        known = self._services.get(service_id)
+        if known is None:
+            known = self._services[service_id] = ServiceTasks(self._hosts)
+            known.add_all(self._uncounted.pop(service_id, ()))
+        return known
+
+    def guards_against(self, task: objects.Task) -> list[Guard]:
+        return list(self._guards.get(name_in_app(task, task.service), {}).values()) if self._guards else []
+
+    def rules(self, task: objects.Task) -> Rules:
+        def find(service: str) -> ServiceTasks:
+            name = name_in_app(task, service)
+            self._asked_for.add(name)
+            return self.of(self._ids.get(name, ""))
+
+        own = self.of(task.service_id)
+        others = [guard for guard in self.guards_against(task) if guard.tasks is not own]
+        return Rules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
+
+
+def guarding(task: objects.Task) -> Iterator[objects.Affinity]:
+    """Those by which it keeps the tasks of another service away."""
+    for affinity in spec_of(task).placement.affinities:
+        if affinity.required and affinity.anti and affinity.service not in ("", task.service):
+            yield affinity
+
+
+def name_in_app(task: objects.Task, service: str) -> Name:
+    return (task.meta.tenant, task.app, service)

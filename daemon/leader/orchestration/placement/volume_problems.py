@@ -1,0 +1,207 @@
+"""What a volume lacks of what its file asks for. Pure.
+
+`problems_of` is the only source: the leader stores its result with the volume (daemon/leader/volume_problems.py), and
+`doctor`, `volume ls`, `volume why` and events show what is stored. To add a kind of problem, add a check to `_CHECKS`.
+A message must not contain an age or anything else that changes while the problem lasts: each change is a write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
+
+from daemon.leader.orchestration.placement.volumes import VolumePlacement
+from daemon.state import backups, claims, unused_data
+from daemon.state.draft import Draft
+from daemon.state.tasks import age_key
+from daemon.state.volume_group import Group
+from daemon.state.voters import why_no_majority_without
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Node, Volume
+from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
+from proto.storage_pb2 import Claim, VolumeProblem
+from raft.store import Store
+from spec.volumes.storage import DEFAULT_POOL, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
+from spec.words import bytes_text, duration_text
+
+NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
+LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
+FENCED_MS = 3_600_000  # for how long a kill by the fence is a problem of the volume
+# Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
+TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
+EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether a copy can take over
+
+
+class Surroundings:
+    """The cluster at one moment, shared by the checks of all volumes. `takeovers`: by volume id, why no copy could
+    take over when that was last examined, the oldest answer first; the caller keeps it from one look to the next."""
+
+    def __init__(self, store: Store, now_unix_ms: int, takeovers: dict[str, str]) -> None:
+        self.takeovers = takeovers
+        self.draft = Draft(store, now_unix_ms, str)
+        self.nodes: Mapping[str, Node] = store.table(Node).by_id()
+
+    @cached_property
+    def placement(self) -> VolumePlacement:
+        return VolumePlacement(self.draft, self.nodes)
+
+    def suspects(self) -> list[Volume]:
+        """All volumes that have a problem stored, or for which a check may find one."""
+        store, table = self.draft.store, self.draft.store.table(Volume)
+        found = [*table.where(_is_suspect), *filter(None, map(table.get, (*self.fence_kills, *self.unused)))]
+        found += (each for node in store.table(Node).where(_has_full_pool) for each in table.by("node", node.meta.id))
+        return list({each.meta.id: each for each in found}.values())
+
+    def examine_takeovers(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
+        """Of the next few volumes in turn: examining a thousand at once would hold up the leader."""
+        copied = {each.meta.id: each for each in self.draft.store.table(Volume).where(_is_copied)}
+        for volume_id in self.takeovers.keys() - copied.keys():
+            del self.takeovers[volume_id]
+        in_turn = [*(each for each in copied if each not in self.takeovers), *self.takeovers]
+        for volume_id in in_turn[:EXAMINED_MAX]:
+            self.takeovers.pop(volume_id, None)
+            self.takeovers[volume_id] = boundary.run(volume_id, _why_no_takeover, copied[volume_id], self) or ""
+
+    @cached_property
+    def fence_kills(self) -> dict[str, objects.Task]:
+        """By volume id, the last task that the fence has killed lately."""
+        killed = self.draft.store.table(objects.Task).where(_was_fenced)
+        lately = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
+        return {task.status.fenced_volume_id: task for task in sorted(lately, key=age_key)}
+
+    @cached_property
+    def unused(self) -> dict[str, list[unused_data.Found]]:
+        return unused_data.by_volume(self.draft.store)
+
+    def name_of(self, node_id: str) -> str:
+        return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
+
+
+def problems_of(volume: Volume, around: Surroundings) -> list[VolumeProblem]:
+    """At most one of each kind, the worst first; none for a sound volume."""
+    if volume.removing:
+        return []
+    return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
+
+
+def _is_copied(volume: Volume) -> bool:
+    return bool(volume.node_id and volume.storage.copies)
+
+
+def _is_suspect(volume: Volume) -> bool:
+    troubled = volume.problems or volume.problem or volume.grow_problem or volume.full or claims.is_lost(volume)
+    return bool(troubled or volume.copies or volume.storage.copies or backups.is_troubled(volume.backup_status))
+
+
+def _has_full_pool(node: Node) -> bool:
+    return any(pool.size_bytes and not pool.free_bytes for pool in node.description.storage.pools)
+
+
+def _was_fenced(task: objects.Task) -> bool:
+    return bool(task.status.fenced_volume_id)
+
+
+def _has(volume: Volume, kind: str) -> bool:
+    return any(each.kind == kind for each in volume.problems)
+
+
+def _failures(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if volume.problem:
+        yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
+    if volume.grow_problem:
+        yield VolumeProblem(kind="not-grown", level=WARNING, message=volume.grow_problem, failure=True)
+    if failing := [each for each in claims.live_copies(volume) if each.problem]:
+        message = f"a copy fails: {failing[0].problem}"
+        yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
+    if claims.is_lost(volume):
+        yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
+
+
+def _space(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    home = around.nodes.get(volume.node_id)
+    if home is None or claims.is_lost(volume):
+        return
+    if volume.full:
+        yield VolumeProblem(
+            kind="full",
+            level=ERROR,
+            message=f"no space left in its {bytes_text(volume.size_bytes)}",
+            advice=f"delete files or snapshots, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
+        )
+    elif driver_of(volume.storage) == LOCAL and not volume.driver_options:
+        name = volume.pool or DEFAULT_POOL
+        pools = home.description.storage.pools
+        if any(pool.name == name and pool.size_bytes and not pool.free_bytes and not pool.problem for pool in pools):
+            yield VolumeProblem(
+                kind="full",
+                level=WARNING,
+                message=f"almost no space left in pool {name} of {home.meta.name}",
+                advice=f"free space on {home.meta.name} (`fairway df -v`), or move the volume: `fairway volume move`",
+            )
+
+
+def _copies(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    whole, wanted = claims.whole_copies(volume), volume.storage.copies
+    if not wanted or not volume.created:
+        return
+    if len(whole) < wanted:
+        yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(whole)} of {wanted} copies")
+    interval_ms = volume.storage.interval_ms or INTERVAL_MS_DEFAULT
+    limit_ms = interval_ms * (1 if _has(volume, "copy-lags") else LAG_INTERVALS_MAX)
+    late = [each for each in whole if (lag_ms(each, around.draft.now_unix_ms) or 0) > limit_ms]
+    if late and len(whole) - len(late) < wanted:
+        hosts = " and ".join(sorted(around.name_of(each.node_id) for each in late))
+        lag = f"copies on {hosts} lag" if len(late) > 1 else f"copy on {hosts} lags"
+        yield VolumeProblem(
+            kind="copy-lags",
+            level=WARNING,
+            message=f"the {lag} by more than the interval of {duration_text(interval_ms)}",
+            advice=f"a failover would lose more than that; `fairway volume why {full_name(volume)}` shows how much. "
+            "Check the hosts and the network between them, or raise `interval`",
+        )
+
+
+def _takeover(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if not volume.storage.copies or not claims.whole_copies(volume):
+        return
+    if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
+        yield from (each for each in volume.problems if each.kind == "no-takeover")
+    elif why:
+        home = around.nodes.get(volume.node_id)
+        lost = volume.claim.state == Claim.STATE_EXPIRED and (home is None or home.state == objects.NODE_STATE_DOWN)
+        level = ERROR if lost else WARNING
+        yield VolumeProblem(kind="no-takeover", level=level, message=f"no copy can take over: {why}")
+
+
+def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
+    """Why the volume would not fail over if its host were lost now; empty if it would."""
+    group = Group(around.draft, volume, around.nodes)
+    if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
+        return why
+    hosts = [each.node_id for each in claims.whole_copies(volume)]
+    refusals = around.placement.refusals(group, failover=True, among=hosts)
+    if "" in refusals.values():
+        return ""
+    return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
+
+
+def _fence(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if (task := around.fence_kills.get(volume.meta.id)) is not None:
+        yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
+
+
+def _unused(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if found := around.unused.get(volume.meta.id):
+        yield unused_data.problem_of(volume, found)
+
+
+# What a new one finds must also be among `Surroundings.suspects`.
+_CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] = (
+    _failures,
+    _space,
+    _copies,
+    _takeover,
+    _fence,
+    _unused,
+    lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),
+)

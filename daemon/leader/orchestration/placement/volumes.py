@@ -1,0 +1,348 @@
+"""Where volumes and their copies are: moves, drains and failover. Tasks then follow their volumes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
+
+from daemon.leader.orchestration.placement.census import Census
+from daemon.leader.orchestration.placement.filters import availability_refusals
+from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.leader.orchestration.placement.volume_search import follow_search, stop_users
+from daemon.state import claims
+from daemon.state.budget import may_disrupt
+from daemon.state.cordons import comes_back
+from daemon.state.draft import Draft
+from daemon.state.images import image_of_digest, scopes_for
+from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.task_spec import spec_of
+from daemon.state.task_steps import stop_and_follow
+from daemon.state.tasks import alive, resumable
+from daemon.state.tenants import host_refusal
+from daemon.state.volume_group import Group
+from daemon.state.volumes import clones_of
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import Claim, VolumeCopy
+from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
+
+COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
+FAILING_COPIES_MAX = 2  # that are replaced at a time: the fault may be the sender's
+MOVE_RETRY_MS = 30_000
+
+
+class VolumePlacement:
+    """One pass."""
+
+    def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
+        self._draft = draft
+        self._nodes = nodes
+        self._waiting: set[str] = set()
+
+    def plan(self, ids: Iterable[str]) -> set[str]:
+        """Of these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
+        draft, seen = self._draft, set[str]()
+        for stored in self._restless(ids):
+            if draft.full:
+                break
+            draft.isolate(stored.meta.id, self._plan_volume, stored.meta.id, seen)
+        return self._waiting
+
+    def _plan_volume(self, volume_id: str, seen: set[str]) -> None:
+        draft = self._draft
+        if (volume := draft.get(Volume, volume_id)) is not None and volume.HasField("search"):
+            follow_search(draft, volume, self._nodes)
+        for step in (self._tidy, lambda volume: self._change_host(volume, seen), self._keep_copies):
+            volume = draft.get(Volume, volume_id)
+            if volume is not None and volume.HasField("claim") and not volume.search.restored:
+                step(volume)
+        if (volume := draft.get(Volume, volume_id)) is not None and self._waits(volume):
+            self._waiting.add(volume_id)
+
+    def _restless(self, ids: Iterable[str]) -> list[Volume]:
+        """Those that may need a step. A new reason for one must also be added to the index in raft/schema.py."""
+        table = self._draft.store.table(Volume)
+        stored = (volume for each in ids if (volume := table.get(each)) is not None)
+        found = (each for each in stored if not all(map(self._is_well, table.kind.indexes["rests_on"](each))))
+        return sorted(found, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+
+    def _is_well(self, node_id: object) -> bool:
+        node = self._nodes.get(str(node_id))
+        if node is None:
+            return False
+        return node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
+
+    def _waits(self, volume: Volume) -> bool:
+        if volume.HasField("search") or volume.HasField("conversion") or volume.HasField("move"):
+            return True
+        claim = volume.claim
+        if volume.problem or claims.is_lost(volume) or claim.revoked or claim.state == Claim.STATE_EXPIRED:
+            return True
+        hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
+        return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
+
+    def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
+        """For every other host, or these: why it cannot take the group, to follow its name; empty where it can."""
+        found = {}
+        for node in self._nodes.values() if among is None else filter(None, map(self._nodes.get, among)):
+            if node.meta.id != group.node_id:
+                why = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
+                found[node.meta.id] = why.verb_one if why else _lacks_data(group, node) if failover else ""
+        for candidate in self._candidates(group) if "" in found.values() else ():
+            for node, against in self._scheduler.examine(candidate, [each for each, why in found.items() if not why]):
+                if against:
+                    found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
+        return found
+
+    @cached_property
+    def _scheduler(self) -> Scheduler:
+        return Census(self._draft, self._nodes).scheduler
+
+    def _candidates(self, group: Group) -> Iterator[Candidate]:
+        for task in filter(alive, group.tasks):
+            image = image_of_digest(self._draft.store, scopes_for(self._draft.store, task), task.image_digest)
+            yield Candidate(task, image or objects.Image())
+
+    def _target(self, group: Group, failover: bool) -> Node | None:
+        """Of those that can take it, the one with the newest data."""
+
+        def rank(node_id: str) -> tuple[int, int, str]:
+            copies = [claims.copy_on(each, node_id) or VolumeCopy() for each in group.volumes]
+            held = len(self._draft.store.table(Volume).by("node", node_id))
+            return -min(each.taken_unix_ms for each in copies), held, self._nodes[node_id].meta.name
+
+        best = min((each for each, why in self.refusals(group, failover).items() if not why), key=rank, default=None)
+        if best is None:
+            return None
+        for candidate in self._candidates(group):
+            self._scheduler.promise(self._scheduler.hosts.index[best], candidate.task)
+        return self._nodes[best]
+
+    def _tidy(self, volume: Volume) -> None:
+        draft = self._draft
+        for each in [each for each in volume.copies if each.node_id not in self._nodes]:
+            draft.edit(volume).copies.remove(each)
+        if volume.HasField("conversion"):
+            stop_users(draft, volume, f"volume {volume.meta.name} is converted")
+        if claims.is_lost(volume):
+            if volume.node_id not in self._nodes:
+                draft.delete(volume)
+            elif volume.created and draft.now_unix_ms >= volume.kept_until_unix_ms and not volume.removing:
+                source = draft.get(Volume, volume.source.volume_id) or Volume()
+                if not source.HasField("search"):  # else these may be its only data
+                    draft.edit(volume).removing = True
+
+    def _change_host(self, volume: Volume, seen: set[str]) -> None:
+        if not volume.node_id or volume.meta.id in seen:
+            return
+        home, state = self._nodes.get(volume.node_id), volume.claim.state
+        down = home is None or home.state == objects.NODE_STATE_DOWN
+        drains = home is not None and home.availability == objects.AVAILABILITY_DRAINING
+        troubled = volume.problem or volume.claim.revoked or state == Claim.STATE_EXPIRED
+        if not (down or drains or troubled or volume.HasField("move")):
+            return
+        group = Group(self._draft, volume, self._nodes)
+        waited_for = any(alive(task) and not task.node_id for task in group.tasks)
+        if waited_for and any(map(resumable, group.holders)) and volume.storage.driver == MEMORY:
+            # Its task may still be running, and keeps it unless it can be replaced elsewhere.
+            stateful = any(spec_of(task).HasField("stateful") for task in group.holders)
+            waited_for = not stateful and "" in self.refusals(group, failover=False).values()
+        empty = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
+        if empty and (home is None or (waited_for and (down or (drains and not group.holders)))):
+            for task in group.holders if not volume.created else ():
+                self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
+            claims.unbind(self._draft.edit(volume), self._draft.new_id)
+        elif volume.storage.driver != MEMORY:
+            seen.update(each.meta.id for each in group.volumes if each.created)
+            self._plan_group(group, down, drains)
+
+    def _plan_group(self, group: Group, down: bool, drains: bool) -> None:
+        volumes = group.volumes
+        if any(each.search.restored for each in volumes):
+            return
+        self._revoke(group)
+        volumes = group.volumes
+        if any(each.HasField("move") for each in volumes):
+            self._move(group, down)
+        elif group.home is None or any(each.claim.state == Claim.STATE_EXPIRED for each in volumes):
+            self._recover(group)
+        elif down or any(each.problem for each in volumes):
+            self._go_back(group)
+        elif drains and not group.why_pinned(by_itself=True) and not why_busy(self._draft, group):
+            retry_unix_ms = max(each.failure.unix_ms for each in volumes) + MOVE_RETRY_MS
+            if self._draft.now_unix_ms < retry_unix_ms:
+                self._draft.wake_at(retry_unix_ms)
+            elif (target := self._target(group, failover=False)) is not None:
+                group.begin_move(target, drain=True)
+
+    def _revoke(self, group: Group) -> None:
+        """Lets the leases run out as long as a volume fails and another host can take over."""
+        broken = any(each.problem and each.created for each in group.volumes) and _is_needed(group)
+        revoked = broken and "" in self.refusals(group, failover=True).values()
+        for each in group.volumes:
+            if each.claim.revoked != revoked:
+                self._draft.edit(each).claim.revoked = revoked
+
+    def _move(self, group: Group, down: bool) -> None:
+        draft, volumes = self._draft, group.volumes
+        move = next(each.move for each in volumes if each.HasField("move"))
+        target, states = self._nodes.get(move.node_id), {each.claim.state for each in volumes}
+        copies = [claims.copy_on(each, move.node_id) or VolumeCopy() for each in volumes]
+        problems = [each.move.problem or each.problem for each in volumes]
+        if target is None or target.state == objects.NODE_STATE_DOWN:
+            group.give_up_move("the target is down")
+        elif any(each.move.node_id != move.node_id or each.removing for each in volumes):
+            group.give_up_move("the volumes of its tasks have changed")
+        elif (refusal := draft.pools.refusal(target, volumes)) is not None:
+            group.give_up_move(f"{target.meta.name} {refusal.verb_one}")
+        elif states == {Claim.STATE_RELEASED}:
+            group.hand_over(target)
+        elif down or group.home is None or Claim.STATE_EXPIRED in states:
+            group.give_up_move("its host is down")
+        elif any(problems):
+            group.give_up_move(next(filter(None, problems)))
+        elif states != {Claim.STATE_ACTIVE}:
+            return
+        elif move.drain and group.home.availability != objects.AVAILABILITY_DRAINING:
+            for each in volumes:
+                draft.edit(each).ClearField("move")
+        elif all(map(_has_caught_up, volumes, copies)):
+            running = [*filter(alive, group.holders)]
+            if not move.drain or all(may_disrupt(draft, task, self._nodes) for task in running):
+                for each in volumes:
+                    draft.edit(each).claim.state = Claim.STATE_RELEASING
+                for task in running:
+                    stop_and_follow(draft, task, f"its volumes move to {target.meta.name}")
+
+    def _recover(self, group: Group) -> None:
+        """After a lease has run out, or the host was removed."""
+        draft, home, volumes = self._draft, group.home, group.volumes
+        up = home is not None and home.state == objects.NODE_STATE_READY
+        ended = not any(map(claims.is_leased, volumes))
+        revoked = any(each.claim.revoked for each in volumes)
+        if home is None:
+            lost = [each for each in volumes if not _can_go_on(each)]
+            if not lost and group.why_pinned(by_itself=False):
+                lost = [each for each in volumes if each.copies]
+            for each in map(draft.edit, lost if ended else ()):
+                each.ClearField("copies")  # forgotten, not deleted: they may be all that is left
+                claims.unbind(each, draft.new_id)
+            needed = not lost
+        else:
+            needed = (revoked or not up) and _is_needed(group) and draft.now_unix_ms >= home.awaited_until_unix_ms
+        if ended and needed and (target := self._target(group, failover=True)) is not None:
+            group.fail_over(target)
+        elif up and home is not None and not revoked:
+            for each in volumes:
+                if each.claim.state == Claim.STATE_EXPIRED:
+                    claims.grant(draft.edit(each), home, each.pool)
+
+    def _go_back(self, group: Group) -> None:
+        """The target of a move fails before any task has had the volumes there."""
+        volumes = group.volumes
+        if all(each.claim.state == Claim.STATE_GRANTED and not each.claim.lease_ms for each in volumes):
+            target = self._target(group, failover=True) if all(map(_can_go_on, volumes)) else None
+            if target is not None:
+                why = next((each.problem for each in volumes if each.problem), "the target is down")
+                group.fail_over(target)
+                for each in map(self._draft.edit, volumes):
+                    each.failover.loss_ms = 0
+                    claims.note_failure(each, f"it was not moved: {why}", self._draft.now_unix_ms)
+
+    def _keep_copies(self, volume: Volume) -> None:
+        """A copy is given up only when enough better ones are complete, and the volume itself is well."""
+        draft, wanted, home = self._draft, volume.storage.copies, self._nodes.get(volume.node_id)
+        if not (wanted or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
+            return
+        if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
+            return
+        lasting = [each for each in claims.live_copies(volume) if self._lasts(volume, each)]
+        whole = sorted((each for each in lasting if each.taken_unix_ms), key=self._keep_rank)
+        spare = len(claims.live_copies(volume)) < wanted + FAILING_COPIES_MAX
+        if len(whole) >= wanted:
+            if len(claims.live_copies(volume)) > wanted:
+                for each in draft.edit(volume).copies:
+                    each.discard = each not in whole[:wanted]
+        elif len(lasting) < wanted and spare and (node := self._host_for_copy(volume)) is not None:
+            pool = draft.pools.reserve(node, volume)
+            draft.edit(volume).copies.add(id=draft.new_id(), node_id=node.meta.id, pool=pool)
+
+    def _keep_rank(self, copy: VolumeCopy) -> tuple[bool, str]:
+        node = self._nodes[copy.node_id]
+        return bool(availability_refusals(node)), node.meta.name
+
+    def _lasts(self, volume: Volume, copy: VolumeCopy) -> bool:
+        node = self._nodes[copy.node_id]
+        if host_refusal(node, volume.meta.tenant):  # it could not take over there
+            return False
+        if node.state == objects.NODE_STATE_DOWN:
+            return bool(copy.taken_unix_ms) and self._draft.now_unix_ms < node.state_since_unix_ms + COPY_WAIT_MS
+        if copy.problem and self._draft.now_unix_ms > max(copy.taken_unix_ms, node.state_since_unix_ms) + COPY_WAIT_MS:
+            return False
+        if any(pool.problem for pool in node.description.storage.pools if pool.name == copy.pool):
+            return False
+        return node.availability != objects.AVAILABILITY_DRAINING or comes_back(node)
+
+    def _host_for_copy(self, volume: Volume) -> Node | None:
+        """Where its tasks could run, beside the copies of their other volumes, and in another zone."""
+        draft, taken = self._draft, {volume.node_id, *(each.node_id for each in volume.copies)}
+        free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
+        free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
+        if not free:
+            self._waiting.add(volume.meta.id)
+            return None
+        group = Group(draft, volume, self._nodes)
+        fits = [self._scheduler.fits_but_for_room(each) for each in self._candidates(group)]
+        beside = {copy.node_id for each in group.volumes for copy in claims.live_copies(each)}
+        zones = {self._nodes[each].meta.labels.get(ZONE_LABEL) for each in taken}
+
+        def rank(node: Node) -> tuple[int, bool, bool, int, str]:
+            misfits = sum(not each[self._scheduler.hosts.index[node.meta.id]] for each in fits)
+            left = sum(draft.pools.left_bytes(node.meta.id, pool) for pool in node.description.storage.pools)
+            return misfits, node.meta.id not in beside, node.meta.labels.get(ZONE_LABEL) in zones, -left, node.meta.name
+
+        return min(free, key=rank)
+
+
+def why_busy(draft: Draft, group: Group) -> str:
+    """Why no move can begin now."""
+    for each in group.volumes:
+        unsettled = each.HasField("claim") and each.claim.state != Claim.STATE_ACTIVE
+        if unsettled or each.HasField("move") or each.HasField("restore") or each.removing:
+            return f"volume {each.meta.name} is being created, moved, restored or removed"
+        if each.HasField("conversion"):
+            return f"volume {each.meta.name} is being converted"
+        if each.HasField("search"):
+            return f"the data of volume {each.meta.name} have not been found"
+        if clones_of(draft.store, each):
+            return f"volume {each.meta.name} is being cloned"
+    return ""
+
+
+def _is_needed(group: Group) -> bool:
+    """On another host. What nobody waits for loses nothing by waiting for its own."""
+    detached = any(each.removing and Can.ATTACH in capabilities(each.storage) for each in group.volumes)
+    return (detached or any(map(alive, group.tasks))) and not group.why_pinned(by_itself=True)
+
+
+def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:
+    """Most is sent while the tasks still run."""
+    return not is_incremental(volume.storage) or copy.taken_unix_ms not in (0, volume.move.copied_unix_ms)
+
+
+def _can_go_on(volume: Volume) -> bool:
+    """Without its host."""
+    if fails_over(volume.storage):
+        return claims.outlives_host(volume)
+    return any(each.current for each in claims.whole_copies(volume))
+
+
+def _lacks_data(group: Group, node: Node) -> str:
+    if not group.has_data(node.meta.id):
+        return "has no complete copy"
+    for each in group.volumes:
+        if (copy := claims.copy_on(each, node.meta.id)) is not None:
+            newest = max(other.taken_unix_ms for other in claims.whole_copies(each))
+            if newest - copy.taken_unix_ms > (each.storage.interval_ms or INTERVAL_MS_DEFAULT):
+                return "has a much older copy than another host"
+    return ""

@@ -1,0 +1,127 @@
+"""One pass of the orchestrator: from what is wanted and reported to the next transaction. Pure.
+
+A plan that has been applied leads to an empty one, until something is reported or the wake-up time comes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from daemon.leader.orchestration.placement.candidate import resolve_image
+from daemon.leader.orchestration.placement.host_pools import settle_host_pools
+from daemon.leader.orchestration.placement.queue import place_pending
+from daemon.leader.orchestration.placement.volumes import VolumePlacement
+from daemon.leader.orchestration.scope import Scope
+from daemon.leader.orchestration.services.drain import stop_overdue_tasks, stop_tied_tasks
+from daemon.leader.orchestration.services.floating_addresses import place_floating_addresses
+from daemon.leader.orchestration.services.jobs import plan_job
+from daemon.leader.orchestration.services.lost_tasks import plan_absences
+from daemon.leader.orchestration.services.removal import (
+    remove_empty_apps,
+    remove_orphans,
+    remove_service,
+    remove_unused_networks,
+    remove_volumes,
+)
+from daemon.leader.orchestration.services.replicas import plan_service
+from daemon.leader.orchestration.services.secrets import files_of, remove_unused_files
+from daemon.leader.orchestration.services.steady_state import Unrest, by_slots, unrest_of
+from daemon.state.companions import shares
+from daemon.state.draft import Draft
+from daemon.state.services import is_job
+from proto import objects_pb2 as objects
+from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+@dataclass(frozen=True)
+class Plan:
+    """`wake_at_unix_ms`: when to look again though nothing changed (back-off, settling); None: never.
+    `more`: the bound on one pass was reached; look again at once."""
+
+    builder: TransactionBuilder
+    wake_at_unix_ms: int | None
+    more: bool
+    # For the agenda:
+    planned: Mapping[str, Unrest] = field(default_factory=dict)  # the services that it got through
+    waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may take further
+    last_wake_at_unix_ms: int | None = None  # of the steps that come after the services
+
+
+def plan(
+    store: Store,
+    now_unix_ms: int,
+    new_id: Callable[[], str],
+    scope: Scope | None = None,
+    boundary: FaultBoundary = NO_BOUNDARY,
+) -> Plan:
+    """Plans the whole store, unless a scope is given. Each object's step runs in `Draft.isolate`."""
+    scope = Scope.everything(store) if scope is None else scope
+    draft = Draft(store, now_unix_ms, new_id, boundary)
+    nodes = store.table(objects.Node).by_id()
+    settle_host_pools(draft, nodes, scope.nodes)
+    planned = _plan_services(draft, nodes, scope)
+    apps, files = set(scope.apps), set(scope.files)
+    for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
+        stored = store.get(objects.Service, service_id)
+        if stored is not None and stored != service:  # it has gone, or gone back, or its rollout has ended
+            apps.add((stored.meta.tenant, stored.app))
+            files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
+    waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
+    if scope.last:
+        stop_tied_tasks(draft, nodes)
+        stop_overdue_tasks(draft, nodes)
+        remove_volumes(draft)
+    waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
+    waiting.files = remove_unused_files(draft, files)
+    unplaced = False
+    if scope.last:
+        unplaced = place_pending(draft, nodes)
+        place_floating_addresses(draft, nodes)
+    wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
+    wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
+    return Plan(draft.builder(), wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
+
+
+def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:
+    """A service whose tasks follow those of another one comes after that."""
+    service = store.get(objects.Service, service_id)
+    if service is None:
+        return False, 0, service_id
+    return shares(service.spec), service.meta.created_unix_ms, service_id
+
+
+def _absent_of(task: objects.Task) -> tuple[str, ...]:
+    return (task.service_id,) if task.HasField("absence") else ()
+
+
+def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, Unrest]:
+    planned = {}
+    for service_id in sorted(scope.services, key=lambda each: _turn(draft.store, each)):
+        if draft.full:
+            break
+        unrest = draft.isolate(service_id, _plan_one_service, draft, nodes, service_id, scope.services[service_id])
+        if not draft.full:
+            planned[service_id] = unrest or Unrest(frozenset())  # the agenda brings one with a fault back
+        draft.forget_unchanged(objects.Service, service_id)
+    return planned
+
+
+def _plan_one_service(
+    draft: Draft, nodes: Mapping[str, objects.Node], service_id: str, slots: set[int] | None
+) -> Unrest:
+    if slots is not None and not by_slots(draft, draft.get(objects.Service, service_id), slots):
+        slots = None
+    absent = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
+    plan_absences(draft, draft.tasks_of(service_id, absent if slots is None else absent & slots), nodes)
+    if (service := draft.get(objects.Service, service_id)) is None:
+        remove_orphans(draft, service_id, nodes)
+    elif service.removing:
+        remove_service(draft, service, nodes)
+    elif is_job(service.spec):
+        plan_job(draft, resolve_image(draft, service), nodes)
+    else:
+        plan_service(draft, resolve_image(draft, service), nodes, slots)
+    return unrest_of(draft, service_id, slots, nodes, draft.take_wake())

@@ -1,0 +1,157 @@
+"""The slots of a large service that a pass over all of it, as in a rollout or a job, only has to count. Pure.
+
+A slot is calm when its one task is ready and has settled on a host where it may stay, or has completed its part of the
+job's run; and all others are history that is kept. Nothing is planned for it until a rollout gets to it, or its service
+has no use for it. A new reason to plan such a slot must be added here; the tests compare with a pass that plans all.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Generic, NamedTuple, TypeVar
+
+from daemon.leader.orchestration.services.job_runs import completed, going
+from daemon.state.companions import shares
+from daemon.state.constraint_violations import misplaced
+from daemon.state.draft import Draft, slot_of
+from daemon.state.task_spec import spec_of
+from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
+from daemon.state.tasks import ended, gone, is_history, settled_at_unix_ms, wanted
+from proto import objects_pb2 as objects
+from raft.store import Table
+
+R = TypeVar("R")
+
+TASKS_MIN: float = 200  # of a service; fewer are all planned
+
+
+class Serving(NamedTuple):
+    """The task of a calm slot, and what each pass asks of it."""
+
+    task: objects.Task
+    generation: int
+    node_id: str
+    settled_at_unix_ms: int
+    constrained: bool
+
+
+class Completed(NamedTuple):
+    """A calm slot of a job."""
+
+    run: int
+    runs: frozenset[int]  # of which it has tasks
+
+
+@dataclass
+class Sorted(Generic[R]):
+    """The slots of one service that have tasks."""
+
+    calm: dict[int, R] = field(default_factory=dict)
+    others: set[int] = field(default_factory=set)
+
+    def stir(self, slots: Iterable[int]) -> None:
+        for slot in slots:
+            self.calm.pop(slot, None)
+            self.others.add(slot)
+
+
+class _ByTasks(Generic[R]):
+    """For `Table.derived`, of tasks: the slots that are calm as far as their own tasks say, of the services that were
+    asked for."""
+
+    def __init__(self, judge: Callable[[list[objects.Task]], R | None]) -> None:
+        self._judge = judge
+        self._services: dict[str, Sorted[R]] = {}
+
+    def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
+        for task in (before, after) if self._services else ():
+            if task is not None and (known := self._services.get(task.service_id)) is not None:
+                known.stir([task.slot])
+                if not known.calm:
+                    del self._services[task.service_id]
+
+    def of(self, table: Table[objects.Task], service_id: str) -> Sorted[R]:
+        known = self._services.get(service_id) or Sorted(others={task.slot for task in table.by("service", service_id)})
+        for slot in list(known.others):
+            tasks = table.grouped(slot_of, (service_id, slot))
+            if tasks and (calm := self._judge(tasks)) is not None:
+                known.calm[slot] = calm
+            if not tasks or slot in known.calm:
+                known.others.remove(slot)
+        if known.calm:
+            self._services[service_id] = known
+        return Sorted(dict(known.calm), set(known.others))
+
+
+def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> Sorted[Serving] | None:
+    """None where all are to be planned."""
+    if shares(service.spec) or service.spec.zones.slots or (found := _sorted(draft, service, _serving)) is None:
+        return None
+    hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
+    to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
+    in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
+    stirred, doubtful = [], []
+    for slot, each in found.calm.items():
+        if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
+            stirred.append(slot)
+        elif each.constrained or each.node_id in in_pools:
+            doubtful.append(each.task)
+    found.stir([*stirred, *(task.slot for task, _ in misplaced(doubtful, nodes))])
+    return found
+
+
+def sort_job(draft: Draft, service: objects.Service) -> Sorted[Completed] | None:
+    """The same, while only the latest run goes on, and is of the present version."""
+    if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
+        return None
+    if (found := _sorted(draft, service, _completed)) is not None:
+        latest, kept = service.run_count, {run.number for run in service.runs}
+        found.stir([slot for slot, each in found.calm.items() if each.run != latest or not each.runs <= kept])
+    return found
+
+
+def changed_slots(draft: Draft, service_id: str) -> set[int]:
+    tasks = (task or draft.store.get(objects.Task, task_id) for task_id, task in draft.changed(objects.Task).items())
+    return {task.slot for task in tasks if task is not None and task.service_id == service_id}
+
+
+def _sorted(
+    draft: Draft, service: objects.Service, judge: Callable[[list[objects.Task]], R | None]
+) -> Sorted[R] | None:
+    table = draft.store.table(objects.Task)
+    if len(table.ids_by("service", service.meta.id)) < TASKS_MIN:
+        return None
+    found: Sorted[R] = table.derived(_ByTasks, judge).of(table, service.meta.id)
+    found.stir(changed_slots(draft, service.meta.id))
+    return found
+
+
+def _serving(tasks: list[objects.Task]) -> Serving | None:
+    present = [task for task in tasks if not (is_history(task) and gone(task))]
+    if len(present) != 1 or (at_unix_ms := settled_at_unix_ms(task := present[0])) is None:
+        return None
+    if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
+        return None
+    if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
+        return None
+    return Serving(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
+
+
+def _completed(tasks: list[objects.Task]) -> Completed | None:
+    if not all(ended(task) and gone(task) and task.run and not task.HasField("absence") for task in tasks):
+        return None
+    counts = Counter(task.run for task in tasks)
+    run = max(counts)
+    if max(counts.values()) > HISTORY_PER_SLOT_MAX or any(wanted(task) and task.run != run for task in tasks):
+        return None
+    return Completed(run, frozenset(counts)) if any(task.run == run and completed(task) for task in tasks) else None
+
+
+def _is_to_be_left(node: objects.Node) -> bool:
+    return node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING
+
+
+def _is_in_a_pool(node: objects.Node) -> bool:
+    return bool(node.closed_to or node.reserved_for)

@@ -1,0 +1,129 @@
+"""The last tasks of a draining host: those that a volume ties to it, or that no host with one already may take. Pure.
+
+They cannot be replaced elsewhere first, so they are stopped when every task that can move has been moved, as far as
+the disruption budgets of their services allow;
+their successors stay pending, and say why, until the host takes tasks again.
+
+Where the host is to come back, as in maintenance, tasks also wait for its bind mounts and anonymous volumes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from daemon.state.budget import may_disrupt
+from daemon.state.cordons import comes_back, cordons_of
+from daemon.state.draft import Draft
+from daemon.state.leases import host_ports
+from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
+from daemon.state.services import follows_hosts
+from daemon.state.task_spec import spec_of
+from daemon.state.task_steps import stop_and_follow, stop_task
+from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
+from daemon.state.tenants import isolated_tenant
+from daemon.state.volumes import uses
+from proto import objects_pb2 as objects
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text
+
+
+def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
+    """For each draining host on which nothing else is wanted any more."""
+    for node in _draining(draft, nodes):
+        if node.availability != objects.AVAILABILITY_DRAINING:
+            continue
+        tasks = []
+        for stored in draft.store.table(objects.Task).by("node", node.meta.id):
+            task = draft.get(objects.Task, stored.meta.id)
+            if task is not None and alive(task):
+                tasks.append(task)
+        tied: list[objects.Task] = []
+        for task in tasks:
+            if can_move := draft.isolate(task.service_id, _can_move, draft, task, node):
+                tied = []
+                break
+            if can_move is not None:
+                tied.append(task)
+        if not tied:
+            continue
+        moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
+        for task in sorted(tied, key=age_key):
+            draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, moving)
+
+
+def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
+    return not (waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node))
+
+
+def _stop_tied_task(
+    draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node], moving: list[objects.Volume]
+) -> None:
+    service, node = draft.get(objects.Service, task.service_id), nodes[task.node_id]
+    if service is None or service.removing or draft.full or not may_disrupt(draft, task, nodes):
+        return
+    if not any(uses(task, volume) for volume in moving):  # else it stops when most of their data have moved
+        stop_and_follow(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
+
+
+def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
+    """An isolated tenant holds up a drain only for so long, whether by a budget or by a replacement that never gets
+    ready."""
+    for node in _draining(draft, nodes) if draft.strictness.isolated else ():
+        began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
+        if not any(began):
+            continue
+        for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
+            draft.isolate(stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began)))
+
+
+def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_ms: int) -> None:
+    task = draft.get(objects.Task, task_id)
+    if task is None or not alive(task) or draft.full:
+        return
+    if (tenant := isolated_tenant(draft.store, task.meta.tenant)) is None:
+        return
+    wait_ms = drain_wait_ms(tenant)
+    why = f"drain of {node.meta.name}, which has waited {duration_text(wait_ms)} for it"
+    if draft.now_unix_ms < began_unix_ms + wait_ms:
+        draft.wake_at(began_unix_ms + wait_ms)
+    elif follows_hosts(spec_of(task)):
+        stop_task(draft, task, why)
+    else:
+        stop_and_follow(draft, task, why, _inherits(task, node))
+
+
+def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
+    return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_drains)]
+
+
+def _drains(node: objects.Node) -> bool:
+    asked = (node.availability, *(each.availability for each in cordons_of(node)))
+    return objects.AVAILABILITY_DRAINING in asked and node.state != objects.NODE_STATE_DOWN
+
+
+def _inherits(task: objects.Task, node: objects.Node) -> str:
+    return (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
+
+
+def waits_for_data(task: objects.Task, node: objects.Node) -> bool:
+    """Its successor is to run on the same host."""
+    return bool(named_volumes(spec_of(task))) or (comes_back(node) and has_local_data(task))
+
+
+def lasting_hindrances(task: objects.Task) -> Hindrances:
+    """Its successor may wait for a host without the port that it publishes, with devices left, or with fewer tasks of
+    its service: as long as the others run, there is none."""
+    return [
+        PER_NODE_MAX,
+        *([PORT_TAKEN] if host_ports(spec_of(task)) else []),
+        *([DEVICES_HELD] if task.devices else []),
+    ]
+
+
+def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
+    others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
+    waiting = [other for other in others if not assigned(other)]
+    refused = any(other.status.message and not other.attempt for other in waiting)
+    if refused and any(each.allow_downtime for each in cordons_of(node)):
+        return True
+    return any(hindered_by(other, reason) for other in waiting for reason in lasting_hindrances(task))

@@ -1,0 +1,153 @@
+"""Floating addresses: outside addresses of services and of the cluster, each held by one healthy host. Pure.
+
+The holder is a node by a lease in the store; its host puts the address on an interface and lets the kernel drop it
+when it is cut off for as long as it takes to be declared down (daemon/agent/floating_addresses/agent.py), so that no two hosts
+hold one for long.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from ipaddress import ip_address
+
+from daemon.state import constraints
+from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
+from daemon.state.draft import Draft
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.routes import serves_ingress
+from daemon.state.tasks import serving
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.paths import is_stretched, zone_of
+
+HostTest = Callable[[objects.Node], bool]
+
+
+def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
+    """Gives each address that a service or the cluster asks for to a host, and moves those whose host is unfit.
+
+    The present holder keeps it while it is fit; else it goes to the host with most ready tasks of its services, and
+    among equals to the one that holds fewest addresses. Without a fit host it stays where it is. In a
+    rehearsal, no host gets any."""
+    of_cluster = {each.ip: each for each in draft.store.table(ClusterAddress) if each.ip}
+    wanted = {} if is_rehearsal(draft.store) else {**_wanted(draft), **{address: [] for address in of_cluster}}
+    held = {
+        lease.meta.name.removeprefix(FLOATING_PREFIX): lease
+        for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
+    }
+    for address in sorted(held.keys() - wanted.keys()):
+        draft.delete(held[address])
+    counts = Counter(held[address].holder_id for address in held.keys() & wanted.keys())
+    stretched = any(map(is_stretched, draft.store.table(objects.Cluster)))
+
+    def place(address: str) -> None:
+        lease = held.get(address)
+        services = list(filter(None, (draft.store.get(objects.Service, each) for each in wanted[address])))
+        routed = any(each.spec.http.routes for each in services)
+        holder = nodes.get(lease.holder_id) if lease is not None else None
+        if (own := of_cluster.get(address)) is not None:
+            allowed = allowed_hosts(own)
+            in_site = _anywhere if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
+            able = _best_for_cluster(draft, allowed, in_site, holder)
+        else:
+            needed = [text for each in services for text in each.spec.constraints]
+            in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
+            if holder is not None and _fit(holder, routed) and in_site(holder):
+                return
+            able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
+        if not able or (holder is not None and holder.meta.id in able):
+            return
+        ready = _ready_tasks(draft, wanted[address])
+        best = min(able, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
+        counts[best] += 1
+        if lease is not None:
+            draft.edit(lease).holder_id = best
+        else:
+            fresh = draft.leases.floating_address(address, best)
+            assert fresh is not None
+            draft.create(fresh)
+
+    for address in sorted(wanted):
+        owner_id = of_cluster[address].meta.id if address in of_cluster else wanted[address][0]
+        draft.isolate(owner_id, place, address)
+
+
+def _anywhere(_node: objects.Node) -> bool:
+    return True
+
+
+def _site_of(
+    address: str, holder: objects.Node | None, nodes: Mapping[str, objects.Node], needed: Iterable[str]
+) -> HostTest:
+    """ARP moves an address inside one site only, even if others have the same range. Of the sites with a host that
+    meets the constraints `needed`, that is the holder's; at first, those whose addresses are most like it."""
+    parsed = constraints.parse_all(needed)
+    hosts = [node for node in nodes.values() if all(each.allows(node) for each in parsed)] or list(nodes.values())
+    if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
+        zones = {zone_of(holder)}
+    else:
+        alike = [(_shared_bits(address, node.address), zone_of(node)) for node in hosts]
+        most = max((bits for bits, _ in alike), default=0)
+        zones = {zone for bits, zone in alike if bits == most}
+    return lambda node: zone_of(node) in zones
+
+
+def _shared_bits(one: str, other: str) -> int:
+    """Of their common prefix, up to the length that a LAN's usually has."""
+    if not other or (":" in one) != (":" in other):
+        return 0
+    bits, lan_bits = (128, 64) if ":" in one else (32, 24)
+    return min(bits - (int(ip_address(one)) ^ int(ip_address(other))).bit_length(), lan_bits)
+
+
+def _best_for_cluster(draft: Draft, allowed: HostTest, in_site: HostTest, holder: objects.Node | None) -> list[str]:
+    """Only voters serve the API. Where no host serves both that and ingress, ingress comes first."""
+    table = draft.store.table(objects.Node)
+    for kind in (_serves_both, _serves_routes, _serves_api):
+        if holder is not None and kind(holder) and allowed(holder) and in_site(holder):
+            return [holder.meta.id]
+        if found := [node.meta.id for node in table.where(kind) if allowed(node) and in_site(node)]:
+            return found
+    return []
+
+
+def _serves_both(node: objects.Node) -> bool:
+    return node.voter and _serves_routes(node)
+
+
+def _serves_routes(node: objects.Node) -> bool:
+    return _fit(node, routed=True) and not proxy_fails(node)
+
+
+def _serves_api(node: objects.Node) -> bool:
+    return node.voter and _fit(node, routed=False)
+
+
+def _wanted(draft: Draft) -> dict[str, list[str]]:
+    """Services' ids by the address that they ask for."""
+    found: dict[str, list[str]] = {}
+    for stored in draft.store.table(objects.Service).where(_asks):
+        for address in stored.spec.floating_addresses:
+            found.setdefault(address, []).append(stored.meta.id)
+    return found
+
+
+def _asks(service: objects.Service) -> bool:
+    return bool(service.spec.floating_addresses) and not service.removing
+
+
+def _fit(node: objects.Node, routed: bool) -> bool:
+    well = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
+    return well and (not routed or serves_ingress(node))
+
+
+def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:
+    """By node."""
+    counts: dict[str, int] = {}
+    for service_id in service_ids:
+        for task in draft.tasks_of(service_id):
+            if serving(task):
+                counts[task.node_id] = counts.get(task.node_id, 0) + 1
+    return counts

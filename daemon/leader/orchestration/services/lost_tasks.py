@@ -1,0 +1,140 @@
+"""Lost tasks that may still be running: they are resumed if their host returns before they are replaced. Pure.
+
+A task that runs when its host goes down is lost, and all planners treat it as ended. Its `absence` says what may
+still become of it:
+- While it is `resumable`, its host is not told to stop it (daemon/leader/distribution/host_state.py). That ends for good as
+  soon as another task of its slot has a host, or one of its volumes may have changed hands.
+- A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
+  in the meantime, it takes its place again, and the pending task of its slot is dropped.
+- While it is `reachable`, only the daemon of its host is away. It stays an endpoint, and gets new connections as long
+  as its service has no other ready task.
+- While it is `kept`, its slot is left out of all plans (daemon/state/disconnected.py). A drain of its host ends that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from daemon.leader.orchestration.services.job_runs import reopen_run
+from daemon.state.cordons import comes_back
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts, gets_traffic, is_job, volume_of
+from daemon.state.task_spec import spec_of
+from daemon.state.task_steps import KEPT_WORDS, stop_task
+from daemon.state.tasks import (
+    ENDED_STATES,
+    age_key,
+    alive,
+    assigned,
+    gone,
+    kept,
+    named_volumes,
+    resumable,
+    serving,
+    wanted,
+)
+from proto import objects_pb2 as objects
+from proto.storage_pb2 import Claim
+
+REPORT_WAIT_MS_MAX = 60_000  # from a host's return
+
+
+def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
+    """Of tasks of one service, before the rest is planned for it."""
+    for task in sorted((task for task in tasks if task.HasField("absence")), key=age_key):
+        if draft.full:
+            return
+        _plan_absence(draft, task, nodes.get(task.node_id))
+
+
+def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -> None:
+    service = draft.get(objects.Service, task.service_id)
+    if node is None or service is None or service.removing or task.fenced or not _holds_volumes(draft, task):
+        draft.edit(task).ClearField("absence")
+        return
+    if task.absence.kept and _is_given_up(node):
+        task = draft.edit(task)
+        task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_WORDS)
+    of_slot = draft.tasks_of(task.service_id, (task.slot,))
+    in_slot = [each for each in of_slot if each.run == task.run and each.meta.id != task.meta.id]
+    back = node.state != objects.NODE_STATE_DOWN
+    may_resume = resumable(task) and _has_place(draft, task, service, in_slot)
+    if resumable(task) and not may_resume and is_job(service.spec):
+        stop_task(draft, task, "its run has ended")
+    if may_resume and back:
+        if _is_accounted_for(draft, task):
+            _resume(draft, task, service, in_slot)
+            return
+        until_unix_ms = node.state_since_unix_ms + REPORT_WAIT_MS_MAX
+        may_resume = draft.now_unix_ms < until_unix_ms and not task.absence.reported.end_unseen
+        if may_resume:
+            draft.wake_at(until_unix_ms)
+    others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
+    relieved = any(serving(each) and gets_traffic(service, each) for each in others)
+    stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
+    over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
+    if over or not (may_resume or stands_in):
+        draft.edit(task).ClearField("absence")
+    elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
+        absence = draft.edit(task).absence
+        absence.resumable, absence.relieved = may_resume, relieved
+
+
+def _is_given_up(node: objects.Node) -> bool:
+    """By an operator's drain. One for maintenance or a shutdown expects the host back."""
+    return node.availability == objects.AVAILABILITY_DRAINING and not comes_back(node)
+
+
+def _holds_volumes(draft: Draft, task: objects.Task) -> bool:
+    """Its host has all of them under claims that have not ended."""
+    for name in named_volumes(spec_of(task)):
+        volume = volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
+        if volume is None or volume.node_id != task.node_id:
+            return False
+        if volume.HasField("claim") and (volume.claim.state != Claim.STATE_ACTIVE or volume.claim.revoked):
+            return False
+    return True
+
+
+def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
+    return follows_hosts(service.spec) or task.slot <= service.spec.replicas
+
+
+def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> bool:
+    """Its service would still have it, and nothing has taken over from it."""
+    rivals = filter(wanted, in_slot) if kept(task) else in_slot  # a failed rollout may have left newer ones
+    if any(assigned(each) and age_key(each) > age_key(task) for each in rivals):
+        return False
+    if task.shares_with:
+        owner = draft.get(objects.Task, task.shares_with)
+        if owner is None or not (alive(owner) or resumable(owner)):
+            return False
+    if is_job(service.spec):
+        run = next((each for each in service.runs if each.number == task.run), None)
+        if run is None or not run.finished_unix_ms:
+            return run is not None
+        return wanted(task) and run.number == service.run_count and run.outcome != objects.JobRun.OUTCOME_STOPPED
+    versions = {service.generation, *(each.generation for each in in_slot if wanted(each))}
+    return _is_in_range(task, service) and (wanted(task) or task.generation in versions)
+
+
+def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
+    """Its host has said that it runs, or how it has ended."""
+    status = task.absence.reported
+    if status.state in ENDED_STATES:
+        return not status.end_unseen
+    owner = draft.get(objects.Task, task.shares_with) if task.shares_with else None
+    return status.state == objects.TASK_STATE_RUNNING and (owner is None or alive(owner))
+
+
+def _resume(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> None:
+    for each in in_slot:
+        if not assigned(each):
+            draft.delete(each)
+    if is_job(service.spec):
+        reopen_run(draft.edit(service), task.run)
+    resumed = draft.edit(task)
+    resumed.status.CopyFrom(task.absence.reported)
+    resumed.desired = objects.DESIRED_STATE_RUNNING
+    for name in ("absence", "desired_message", "interrupted"):
+        resumed.ClearField(name)

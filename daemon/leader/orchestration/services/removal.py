@@ -1,0 +1,240 @@
+"""Taking services and apps away: tasks first, then what they held, then themselves. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import cache
+
+from daemon.leader.orchestration.scope import AppName
+from daemon.leader.orchestration.services.rollout import tracked
+from daemon.state.draft import Draft
+from daemon.state.leases import leases_held_by
+from daemon.state.services import external_ids, is_ordered, uses_external
+from daemon.state.task_spec import spec_of, spec_of_any
+from daemon.state.task_steps import lose_tasks_of_lost_hosts, stop_task
+from daemon.state.tasks import assigned, ended, gone, named_volumes
+from daemon.state.volumes import clones_of
+from proto import objects_pb2 as objects
+
+
+def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
+    """One step: stops its tasks; when none runs any more, deletes them, its leases and itself.
+
+    Tasks that were lost with a host do not hold it up: they stay, without a service, until the host is back
+    and has cleaned up, or is removed."""
+    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id), nodes)
+    running = False
+    tasks = draft.tasks_of(service.meta.id)
+    lowest = 0
+    if is_ordered(service.spec):
+        lowest = max((task.slot for task in tasks if assigned(task) and not _over(draft, task)), default=0)
+    for task in tasks:
+        if draft.full:
+            return
+        if task.slot >= lowest or not assigned(task):
+            stop_task(draft, task, "its service is removed")
+        running = running or not _over(draft, task)
+    if running:
+        return
+    for task in draft.tasks_of(service.meta.id):
+        if draft.full:
+            return
+        if gone(task):
+            draft.delete(task)
+    for lease in leases_held_by(draft.store, service.meta.id):
+        draft.delete(lease)
+    draft.delete(service)
+
+
+def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.Node]) -> None:
+    """The tasks of a service that is gone."""
+    for task in draft.store.table(objects.Task).by("service", service_id):
+        if draft.full:
+            return
+        lose_tasks_of_lost_hosts(draft, [task], nodes)
+        stop_task(draft, task, "its service is removed")
+        latest = draft.get(objects.Task, task.meta.id)
+        if latest is not None and ended(latest) and gone(latest):
+            draft.delete(latest)
+
+
+def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
+    """Those of them without a service, with their networks, when no volume of them is being removed any more. Returns
+    the empty ones that have to stay."""
+    used = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
+    staying = set()
+    for key in sorted(apps):
+        if draft.full:
+            break
+        app = draft.store.table(objects.App).unique("name", key)
+        services = draft.store.table(objects.Service).ids_by("app", key)
+        if app is None or any(draft.get(objects.Service, each) is not None for each in services):
+            continue
+        if not draft.isolate(app.meta.id, _remove_app, draft, app, used):
+            staying.add(key)
+    return staying
+
+
+def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[str]]) -> bool:
+    """Returns whether the app is gone."""
+    key = app.meta.tenant, app.meta.name
+    if _parts_used(draft, key, used()):
+        return False  # an app that uses them keeps this one
+    for network in draft.store.table(objects.Network).by("app", key):
+        _remove_network(draft, network)
+    if any(_stays(draft, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
+        return False
+    draft.delete(app)
+    return True
+
+
+def _remove_network(draft: Draft, network: objects.Network) -> None:
+    for lease in leases_held_by(draft.store, network.meta.id):
+        draft.delete(lease)
+    draft.delete(network)
+
+
+def _stays(draft: Draft, volume: objects.Volume) -> bool:
+    """Whether a volume is being removed still (removal.py)."""
+    return volume.removing and draft.get(objects.Volume, volume.meta.id) is not None
+
+
+def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bool:
+    """Whether a network of the app, or a volume that is being removed, is in use elsewhere."""
+    networks = draft.store.table(objects.Network).by("app", app)
+    volumes = draft.store.table(objects.Volume).by("app", app)
+    return any(network.meta.id in used for network in networks) or any(
+        volume.removing and volume.meta.id in used for volume in volumes
+    )
+
+
+def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
+    """Networks of these apps that no service names, nor goes back to should its rollout fail, and that no task is on
+    any more. Returns the apps with one that only tasks or other apps keep."""
+    staying = set()
+    for key in sorted(apps):
+        if draft.full:
+            break
+        app = draft.store.table(objects.App).unique("name", key) or objects.App()
+        if draft.isolate(app.meta.id, _remove_unused_networks, draft, key):
+            staying.add(key)
+    return staying
+
+
+def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
+    """Returns whether an unused network has to stay for now."""
+
+    def latest(service: objects.Service) -> objects.Service | None:
+        return draft.get(objects.Service, service.meta.id)  # it may have gone back in this very pass
+
+    unnamed = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)}
+    has_services = stays = False
+    for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", app))):
+        has_services = True
+        for name in (name for spec in _versions(service) for name in _own(spec)):
+            unnamed.pop(name, None)
+        if not unnamed:
+            break
+    for network in unnamed.values() if has_services else ():
+        tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
+        now = (draft.get(objects.Task, task.meta.id) for task in tasks)
+        if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
+            stays = True
+        else:
+            _remove_network(draft, network)
+    return stays
+
+
+def _networks(task: objects.Task) -> Iterable[str]:
+    return () if gone(task) else task.networks
+
+
+def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
+    """What the service is, and may be soon without anybody's word."""
+    return [service.spec, *(revision.spec for revision in service.revisions if tracked(service))]
+
+
+def _own(spec: objects.ServiceSpec) -> list[str]:
+    """The networks of its own app that the service is in."""
+    return [name for name in spec.networks if name not in spec.external_networks]
+
+
+def _over(draft: Draft, task: objects.Task) -> bool:
+    latest = draft.get(objects.Task, task.meta.id)
+    if latest is None:
+        return True
+    if latest.status.state == objects.TASK_STATE_LOST:
+        return True
+    return ended(latest) and gone(latest)
+
+
+# Volumes that are to be removed with their data: when nobody has one any more, its host deletes the data and says so,
+# and then the volume is forgotten.
+#
+# A host that is down does it when it is back. Until then the volume keeps its name, and its app is there.
+
+
+Name = tuple[str, str, str]  # tenant, app, name within the app
+
+
+def remove_volumes(draft: Draft) -> None:
+    """One step of it for all volumes; that the data is gone is reported (daemon/leader/reports/plan.py)."""
+    marked = (each.meta.id for each in draft.store.table(objects.Volume).by("removing", True))
+    removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
+    if not removing:
+        return
+    used, external = _used(draft, {(volume.meta.tenant, volume.app) for volume in removing})
+    names = {_name(volume) for volume in removing}
+
+    def remove(volume: objects.Volume) -> None:
+        name = _name(volume)
+        if volume.meta.id in external or name in used or (_template(name) in used and _template(name) in names):
+            return
+        if volume.HasField("claim") and clones_of(draft.store, volume):
+            return
+        if volume.copies:
+            for copy in draft.edit(volume).copies:
+                copy.discard = True
+        elif volume.node_id:
+            if not volume.discard:
+                draft.edit(volume).discard = True
+        elif not any(other != name and _template(other) == name for other in names):
+            draft.delete(volume)  # what slots had of it is gone, so the name is free for a new one
+
+    for volume in removing:
+        if draft.full:
+            return
+        draft.isolate(volume.meta.id, remove, volume)
+
+
+def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
+    """Names of volumes that services and tasks of these apps have, and ids of those that any have of other apps."""
+    used: set[Name] = set()
+    external: set[str] = set()
+    table, tasks = draft.store.table(objects.Service), draft.store.table(objects.Task)
+    stored = [*table.where(uses_external), *(each for app in apps for each in table.by("app", app))]
+    present = [*tasks.where(_has_external_volumes), *(each for app in apps for each in tasks.by("app", app))]
+    services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]
+    users: list[objects.Service | objects.Task] = [*services]
+    users += [task for task in present if not gone(task) and not task.fenced]
+    for user in users:
+        spec = spec_of_any(user)
+        external.update(spec.external_volumes.values())
+        for name in named_volumes(spec):
+            if name not in spec.external_volumes:
+                used.add((user.meta.tenant, user.app, name))
+    return used, external
+
+
+def _has_external_volumes(task: objects.Task) -> bool:
+    return bool(spec_of(task).external_volumes)
+
+
+def _name(volume: objects.Volume) -> Name:
+    return volume.meta.tenant, volume.app, volume.meta.name
+
+
+def _template(name: Name) -> Name:
+    """The volume that a slot's own one was made after: `data` of `data.2`."""
+    tenant, app, own = name
+    return tenant, app, own.rpartition(".")[0]

@@ -1,0 +1,586 @@
+"""The slots of one service: fill, replace what ended, update, and move away from draining hosts. Pure.
+
+Invariants, for each slot from 1 to replicas (of a global service: for each host that is to have a task):
+- one task is wanted; two while the newer one replaces the older (surge), and then the older is told to stop
+  only when the newer has settled, that is: is ready and has been for a moment;
+- a service that keeps data in a volume is replaced one after the other instead (stop first): its tasks are
+  tied to one host, and two of them must not use the volume at once;
+- an update takes as many slots with a ready task at a time as the service says (one where it says nothing); a new
+  task that fails halts it, or what the service says of failures happens; while it does not go on, what fails of
+  the old tasks is replaced by the old version;
+- nothing is replaced until what the new version depends on has succeeded in its present version;
+- of a blue/green change both versions have all their slots until traffic has gone over and a while has passed;
+- a task that shares namespaces goes with the task that it shares them with (companions.py);
+- a slot whose task is kept on a host that is cut off does not count, and is updated when that host is back;
+- a drain moves a bounded number of a service's tasks at once, by the same surge, and so does a host that no longer
+  fits the service's constraints while another one does; where a task must stop first, as
+  far as the service's disruption budget allows (daemon/state/budget.py).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from daemon.leader.orchestration.placement.devices import has_devices
+from daemon.leader.orchestration.services.clean_slots import Serving, Sorted, changed_slots, sort_replicas
+from daemon.leader.orchestration.services.companions import (
+    follow_owners,
+    goes_over,
+    kept_for_sharers,
+    may_have_ended_with_owner,
+)
+from daemon.leader.orchestration.services.drain import waits_for_data
+from daemon.leader.orchestration.services.rollout import (
+    Counts,
+    Course,
+    advance,
+    begin_rollout,
+    course_of,
+    end_split,
+    judge,
+    tell_waiting,
+    tracked,
+    waits_for_others,
+)
+from daemon.state import tasks as restart_plan
+from daemon.state.budget import may_disrupt, stops_first
+from daemon.state.companions import shares
+from daemon.state.constraint_violations import misfits
+from daemon.state.disconnected import kept_slots
+from daemon.state.draft import CHANGES_MAX, Draft
+from daemon.state.images import on_its_way
+from daemon.state.leases import clash, host_ports
+from daemon.state.migration import gave_up, moves
+from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
+from daemon.state.services import (
+    closed_slots,
+    follows_hosts,
+    has_own_volumes,
+    hosts_of_slots,
+    is_ordered,
+    kept_until_unix_ms,
+    left_out,
+    slots_of,
+    zone_of_slot,
+)
+from daemon.state.task_spec import spec_of
+from daemon.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
+from daemon.state.tasks import (
+    age_key,
+    alive,
+    assigned,
+    done_well,
+    ended,
+    has_local_data,
+    named_volumes,
+    serving,
+    settled,
+    settled_at_unix_ms,
+    wanted,
+)
+from proto import objects_pb2 as objects
+
+DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
+IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
+
+
+@dataclass
+class Slots:
+    """A service with its wanted tasks by slot, oldest first."""
+
+    service: objects.Service
+    tasks: list[objects.Task]
+    wanted: dict[int, list[objects.Task]] = field(default_factory=dict)
+    halted: bool = False  # a task of the newest version has failed and is not up again
+    failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
+    stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
+    gaps: set[int] = field(default_factory=set)  # slots that wait for that
+    course: Course = field(default_factory=lambda: course_of(objects.Service(), 0))
+    kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
+    has_older: bool = False  # a wanted task may be of an older version
+    held_back: bool = False  # the new version waits for a service that it depends on
+    misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that is to move -> why, in words
+    keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
+    rest: Sorted[Serving] = field(default_factory=Sorted)  # its calm slots are in none of the above
+    calm_fresh: int = 0  # of those, with the newest version
+
+    @property
+    def both_sides(self) -> bool:
+        """Traffic has not gone over to the new tasks yet: the old ones must all be there."""
+        return self.service.HasField("traffic") and not self.service.traffic.switched
+
+    @property
+    def stands_still(self) -> bool:
+        """The new version is not about to take over: an old task that ends is followed by another old one."""
+        return self.halted or self.course.stopped or self.both_sides or self.held_back
+
+    @property
+    def stop_first(self) -> bool:
+        return self.course.config.order == objects.UPDATE_ORDER_STOP_FIRST
+
+    def must_empty(self, slot: int) -> bool:
+        """The new version stops first, and a task of the slot has not ended: not always its newest one, which may be
+        left from an update that never finished."""
+        running = any(assigned(task) and not ended(task) for task in self.wanted[slot])
+        return self.stop_first and (running or slot in self.stopping)
+
+    @property
+    def at_limit(self) -> bool:
+        """No further slot is to have the new version as yet."""
+        fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
+        return self.stands_still or self.calm_fresh + sum(fresh) >= self.course.limit
+
+    @cached_property
+    def calm_pattern(self) -> list[objects.Task]:
+        """The oldest task of an older version in a calm slot, if there is one."""
+        old = (each.task for each in self.rest.calm.values() if each.generation != self.service.generation)
+        return heapq.nsmallest(1, old, key=age_key)
+
+    def current(self, task: objects.Task) -> bool:
+        return task.generation == self.service.generation
+
+
+def plan_service(
+    draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
+) -> None:
+    """All steps for one service that is not being removed. `only`: these slots, as steady_state.py allows."""
+    rest = sort_replicas(draft, service, nodes) if only is None else None
+    planned = only if rest is None else rest.others  # which grows with each slot that is stirred
+    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    follow_owners(draft, service, planned)
+    _follow_zones(draft, service, planned)
+    service = begin_rollout(draft, service)
+    held = False
+    if tracked(service):
+        service = draft.edit(service)
+        held = waits_for_others(draft, service)
+    if rest is not None:
+        rest.stir(changed_slots(draft, service.meta.id))
+    slots = _observe(draft, service, planned, rest or Sorted())
+    slots.held_back = held
+    slots.misfits = misfits(slots.tasks, nodes)
+    hosts = nodes if only is None or not follows_hosts(service.spec) else hosts_of_slots(draft.store, only, nodes)
+    calm = slots.rest.calm
+    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in calm.values())])
+    _stir(draft, slots, [slot for slot in calm if slot not in filled])
+    if only is not None:
+        filled = {slot for slot in only if slot in filled}
+    remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
+    if away:
+        filled = set(filled) - away
+        slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
+    slots.course = course_of(service, len(filled))
+    if judge(draft, service, slots.course, len(filled), slots.failed):
+        return
+    slots.course = course_of(service, len(filled))
+    if slots.course.decides_failures:
+        slots.halted = False
+    in_turn = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
+    for slot in sorted(slots.wanted, reverse=True):
+        if slot not in filled:
+            leaving = slots.wanted.pop(slot)
+            if in_turn or draft.full:
+                continue  # the one above it is not gone yet, or the next pass does it
+            for task in leaving:
+                if not _draining(task, nodes) or may_disrupt(draft, task, nodes):
+                    stop_task(draft, task, left_out(service, slot, hosts_of_slots(draft.store, [slot], nodes)))
+            in_turn = is_ordered(service.spec)
+    for slot in sorted(slot for slot in filled if slot not in calm):
+        if draft.full:
+            break
+        _plan_slot(draft, slots, slot, nodes)
+    if filled or not away:  # else its rollout would be done before any task has tried the new version
+        _update(draft, slots, len(filled), closed_slots(service, hosts))
+    _drain(draft, slots, nodes)
+    forget_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
+
+
+def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:
+    """A task whose slot belongs to another zone now no longer fits its host, and moves like any such task."""
+    for task in draft.tasks_of(service.meta.id, only):
+        zone = zone_of_slot(service.spec, task.slot)
+        if task.zone != zone and wanted(task) and task.slot <= service.spec.replicas and not draft.full:
+            draft.edit(task).zone = zone
+
+
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: Sorted[Serving]) -> Slots:
+    slots = Slots(service, [], rest=rest)
+    slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
+    slots.calm_fresh = [each.generation for each in rest.calm.values()].count(service.generation)
+    slots.has_older = slots.calm_fresh < len(rest.calm)
+    _take_in(draft, slots, draft.tasks_of(service.meta.id, only))
+    return slots
+
+
+def _stir(draft: Draft, slots: Slots, calm: list[int]) -> None:
+    """These slots are planned after all."""
+    slots.calm_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
+    slots.rest.stir(calm)
+    _take_in(draft, slots, draft.tasks_of(slots.service.meta.id, calm))
+
+
+def _take_in(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
+    new: dict[int, list[objects.Task]] = {}
+    for task in sorted(of_new_slots, key=age_key):
+        slots.tasks.append(task)
+        if task.status.started_unix_ms:
+            slots.keepers[task.slot] = task
+        if wanted(task):
+            new.setdefault(task.slot, []).append(task)
+            slots.has_older = slots.has_older or not slots.current(task)
+            if slots.current(task) and _failed(task) and not may_have_ended_with_owner(draft, task):
+                slots.failed.append(task)
+        elif assigned(task) and not ended(task):
+            slots.stopping.add(task.slot)
+    slots.wanted.update(new)
+    for tasks in new.values():
+        # By generation first: a retry of an old version may be younger than the new version's task.
+        tasks.sort(key=lambda task: (task.generation, *age_key(task)))
+        newest = tasks[-1]
+        failed = newest.attempt > 0 or newest.status.state in (
+            objects.TASK_STATE_FAILED,
+            objects.TASK_STATE_EXITED,
+        )
+        if slots.current(newest) and failed and not serving(newest) and not done_well(newest):
+            slots.halted = True
+
+
+def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
+    """Brings one slot to one wanted task that lives, or to two while a surge goes on."""
+    wanted_here = slots.wanted.get(slot, [])
+    if not wanted_here:
+        if slots.stop_first and slot in slots.stopping:
+            slots.gaps.add(slot)
+        else:
+            slots.wanted[slot] = [
+                create_task(draft, slots.service, slot, like=_pattern(slots, slot), inherits=_left_by(slots, slot))
+            ]
+        return
+    newest, older = wanted_here[-1], wanted_here[:-1]
+    older = _older_that_live(draft, slots, slot, older)
+    if gave_up(draft, newest, older):
+        slots.wanted[slot] = older
+        return
+    if ended(newest):
+        newest = _follow(draft, slots, slot, newest)
+    elif older:
+        slots.wanted[slot] = _finish_surge(draft, slots, newest, older, nodes)
+        return
+    slots.wanted[slot] = [*older, newest]
+
+
+def _left_by(slots: Slots, slot: int) -> str:
+    """Whose volumes without a name the slot's next task may take over."""
+    before = slots.keepers.get(slot)
+    return (before.inherits or before.meta.id) if before is not None and before.status.keeps_data else ""
+
+
+def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
+    """The tasks that the newest is to replace, without those that have ended. While the update is halted the
+    last that ended of the old version is followed by another of it: the new one cannot take over."""
+    live = [task for task in older if not ended(task)]
+    over = [task for task in older if ended(task)]
+    if over and not live and slots.stands_still and not slots.current(over[-1]):
+        follower = _follow(draft, slots, slot, over.pop())
+        live = [follower]
+    for task in over:
+        stop_task(draft, task, "")
+    return [task for task in live if not ended(task)]
+
+
+def _follow(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
+    """What comes after a task that has ended: its successor, or itself where its slot is done."""
+    if not slots.current(over) and not slots.at_limit and not slots.must_empty(slot):
+        # The new version's turn: it owes nothing to the failures of the old one.
+        stop_task(draft, over, "replaced by a newer version")
+        return create_task(draft, slots.service, slot, inherits=_left_by(slots, slot))
+    restart = restart_plan.after_end(over, draft.now_unix_ms)
+    if restart is None or may_have_ended_with_owner(draft, over):
+        return over
+    stop_task(draft, over, "")
+    return create_task(
+        draft,
+        slots.service,
+        slot,
+        inherits=_left_by(slots, slot),
+        like=None if slots.current(over) else over,
+        not_before_unix_ms=restart.not_before_unix_ms,
+        attempt=restart.attempt,
+        message=restart.message,
+    )
+
+
+def _finish_surge(
+    draft: Draft,
+    slots: Slots,
+    newest: objects.Task,
+    older: Sequence[objects.Task],
+    nodes: Mapping[str, objects.Node],
+) -> list[objects.Task]:
+    """Stops what `newest` has replaced, or `newest` where it is not needed any more; the tasks that stay."""
+    if slots.both_sides and slots.current(newest):
+        return [*older, newest]
+    if settled(newest, draft.now_unix_ms):
+        stay = _kept(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
+        for task in older:
+            if task not in stay:
+                stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
+        return [*stay, newest]
+    at = settled_at_unix_ms(newest)
+    if at is not None:
+        draft.wake_at(at)
+    for task in older:
+        needed = _leaves(slots, task, nodes) or moves(newest) or goes_over(draft, task)
+        if task.generation == newest.generation and serving(task) and not needed:
+            # Those on hosts that drain go with it: the next one would be made in their place, and be no more needed.
+            needless = [newest, *(other for other in older if _leaves(slots, other, nodes))]
+            for other in needless:
+                stop_task(draft, other, "not needed: the task that it was to replace may stay")
+            return [other for other in older if other not in needless]
+    stay = []
+    for task in older:
+        # What serves nobody may hold what the new task needs; a volume or a port must be let go of first.
+        holds = _stops_first(slots, task, _leaves(slots, task, nodes) or moves(newest)) or _holds_port(
+            task, newest, nodes
+        )
+        holds = holds or _holds_devices(draft, task, newest, nodes)
+        in_the_way = not assigned(newest) and (not serving(task) or holds)
+        if in_the_way or not assigned(task):
+            stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
+        else:
+            stay.append(task)
+    return [*stay, newest]
+
+
+def _kept(
+    draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
+) -> list[objects.Task]:
+    """The older tasks of a blue/green change that has switched, which stay for a while."""
+    until = slots.kept_until_unix_ms
+    if until is None or until <= draft.now_unix_ms:
+        return []
+    draft.wake_at(until)
+    split = slots.service.traffic.generation
+    return [task for task in older if task.generation < split and serving(task) and not _draining(task, nodes)]
+
+
+def _pattern(slots: Slots, slot: int) -> objects.Task | None:
+    """What a slot that had no task begins with: the old version, while the new one is not to go further."""
+    spec = slots.service.spec
+    # A task of a version that is held back would leave the slot empty.
+    last = slots.keepers.get(slot) if slots.held_back else None
+    slots.has_older = slots.has_older or last is not None
+    if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
+        return last
+    old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
+    return min([*old, *slots.calm_pattern], key=age_key, default=last)
+
+
+def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
+    """Begins to replace tasks of older versions, within the bounds named above. `closed`: see `closed_slots`."""
+    if slots.held_back:
+        return
+    _stir_next_to_update(draft, slots, closed)
+    outdated = []
+    unsettled = len(slots.gaps)
+    passed_over = set(slots.service.rollout.failed_slots) if slots.course.decides_failures else set()
+    for slot, tasks in sorted(slots.wanted.items()):
+        newest = tasks[-1]
+        if slots.current(newest):
+            at = settled_at_unix_ms(newest)
+            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in passed_over:
+                unsettled += 1
+                if at is not None:
+                    draft.wake_at(at)
+        else:
+            outdated.append(slot)
+    kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
+    if follows_hosts(slots.service.spec):
+        tell_waiting(draft, slots.service, [closed[slot] for slot in kept])
+    fetching = {slot for slot in outdated if _image_comes(draft, slots, slots.wanted[slot][-1])}
+    if fetching and len(fetching) == len(outdated):
+        return
+    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, passed_over)
+    if not advance(draft, slots.service, slots.course, counts) or slots.halted:
+        return
+    room = course_of(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
+    for slot in sorted(outdated, key=lambda slot: (slot in closed, _costs_a_ready_task(slots, slot), slot)):
+        if draft.full or room <= 0:
+            return
+        if slot in fetching or slot in kept:
+            continue
+        old = slots.wanted[slot][-1]
+        if _costs_a_ready_task(slots, slot) and unsettled >= slots.course.at_once:
+            return
+        unsettled += 1
+        room -= 1
+        _replace(draft, slots, slot, old, None, "replaced by a newer version")
+
+
+def _stir_next_to_update(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
+    """As many calm slots as one pass can update, and those that it would name or pass over."""
+    service, calm = slots.service, slots.rest.calm
+    if slots.calm_fresh == len(calm):
+        return
+    generation, left, stirred = service.generation, min(slots.course.at_once, CHANGES_MAX), []
+    for slot in sorted(slot for slot, each in calm.items() if each.generation != generation):
+        if slot in closed or left:
+            stirred.append(slot)
+            left -= slot not in closed and not _image_comes(draft, slots, calm[slot].task)
+    _stir(draft, slots, stirred)
+    until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
+    if slots.calm_fresh < len(calm) and draft.now_unix_ms < until_unix_ms:
+        draft.wake_at(until_unix_ms)  # the others may wait for their image
+
+
+def _leaves_a_gap(slots: Slots, slot: int) -> bool:
+    """Whether updating the slot stops a task before the next one has a host."""
+    old = slots.wanted[slot][-1]
+    return slots.must_empty(slot) or (assigned(old) and not ended(old) and _stops_first(slots, old))
+
+
+def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
+    """Whether updating the slot counts against `parallelism`."""
+    return any(map(serving, slots.wanted[slot] if slots.stop_first else slots.wanted[slot][-1:]))
+
+
+def _counts(
+    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, passed_over: Set[int]
+) -> Counts:
+    back = bool(slots.service.rollout.back_to)  # to tasks that have been relied on before
+    newest = [tasks[-1] for tasks in slots.wanted.values()]
+    ready = slots.calm_fresh + sum(
+        slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (back and serving(task)))
+        for task in newest
+    )
+    split = slots.service.traffic.generation if slots.service.HasField("traffic") else 0
+    older = sum(task.generation < split for tasks in slots.wanted.values() for task in tasks[:-1])
+    end_split(draft, slots.service, older)
+    return Counts(
+        slots=slot_count,
+        fresh=len(newest) - outdated + slots.calm_fresh,
+        outdated=outdated + len(slots.rest.calm) - slots.calm_fresh,
+        unsettled=unsettled,
+        replacing=sum(
+            len(tasks) > 1 and slots.current(tasks[-1]) and slot not in passed_over and not slots.kept_until_unix_ms
+            for slot, tasks in slots.wanted.items()
+        ),
+        all_ready=ready == slot_count,
+    )
+
+
+def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> None:
+    """Begins to move tasks off draining hosts. Tasks that are tied to the host by a volume are left to
+    daemon/leader/orchestration/services/drain.py, which stops them last."""
+    if named_volumes(slots.service.spec) or shares(slots.service.spec):
+        return
+    split = slots.service.traffic.generation  # the older side of a blue/green change is not on the move
+    moving = sum(sum(alive(task) and task.generation >= split for task in tasks) > 1 for tasks in slots.wanted.values())
+    for slot, tasks in sorted(slots.wanted.items()):
+        if draft.full or moving >= DRAINS_AT_ONCE_MAX:
+            return
+        newest = tasks[-1]
+        if not alive(newest) or not _leaves(slots, newest, nodes) or waits_for_data(newest, nodes[newest.node_id]):
+            continue
+        if stops_first(spec_of(newest)) and not may_disrupt(draft, newest, nodes):
+            continue
+        moving += 1
+        like = None if slots.current(newest) else newest
+        why = slots.misfits.get(newest.meta.id) or f"drain of {nodes[newest.node_id].meta.name}"
+        _replace(draft, slots, slot, newest, like, why, leaves=True)
+
+
+def _replace(
+    draft: Draft,
+    slots: Slots,
+    slot: int,
+    old: objects.Task,
+    like: objects.Task | None,
+    why: str,
+    leaves: bool = False,
+) -> None:
+    """Makes the task that is to take over from `old`, and stops `old` at once where it may go first. `leaves`: the new
+    one will be on another host."""
+    if like is None and not slots.current(old) and slots.must_empty(slot):
+        for task in slots.wanted.pop(slot):  # the next one is made when these have ended
+            stop_task(draft, task, why)
+        slots.gaps.add(slot)
+        return
+    fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _left_by(slots, slot))
+    piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or is to
+    if _stops_first(slots, old, leaves) or not assigned(old) or ended(old) or piled_up:
+        stop_task(draft, old, why)
+        slots.wanted[slot] = [*slots.wanted[slot][:-1], fresh]
+    else:
+        slots.wanted[slot] = [*slots.wanted[slot], fresh]
+
+
+def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
+    """The old task keeps data, or is to be the only one of its slot, and must end before the new one starts. Not while
+    the new image is unknown: then the new one could not start anyway."""
+    alone = stops_first(spec_of(old)) or slots.service.spec.HasField("stateful")
+    return (alone or (not leaves and _hands_over(slots, old))) and bool(slots.service.image_digest)
+
+
+def _hands_over(slots: Slots, old: objects.Task) -> bool:
+    """Data that are tied to a host only while the task is there are to be the next one's, unless the service says that
+    this one starts first."""
+    said = slots.course.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
+    return not said and has_local_data(old)
+
+
+def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:
+    """The old task is to stop before the new one starts, and its host is still fetching the new one's image: the old
+    one serves meanwhile. Not for ever, since the host may lack the room; and not on the way back, which is urgent."""
+    service = slots.service
+    stop_first = slots.stop_first or _stops_first(slots, old)
+    if not stop_first or not serving(old) or not tracked(service) or service.rollout.back_to:
+        return False
+    until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
+    if draft.now_unix_ms >= until_unix_ms or not on_its_way(draft.store, service, old.node_id):
+        return False
+    draft.wake_at(until_unix_ms)
+    return True
+
+
+def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    """No host has the port free that both publish in mode host, and the old one's would take the new task."""
+    if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
+        return False
+    return any(clash(one, other) for one in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
+
+
+def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    """No host has the devices left that the new task asks for, and the old one's would have them without it."""
+    node = nodes.get(old.node_id)
+    if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _draining(old, nodes):
+        return False
+    others = (task for task in draft.store.table(objects.Task).by("node", old.node_id) if task.meta.id != old.meta.id)
+    return has_devices(node, others, spec_of(newest).resources.devices)
+
+
+def _why_replaced(slots: Slots, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+    if task.generation != newest.generation:
+        return "replaced by a newer version"
+    if _draining(task, nodes):
+        return f"drain of {nodes[task.node_id].meta.name}"
+    return newest.move.why or slots.misfits.get(task.meta.id) or "replaced"
+
+
+def _leaves(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    return task.meta.id in slots.misfits or _draining(task, nodes)
+
+
+def _draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    node = nodes.get(task.node_id)
+    return node is not None and node.availability == objects.AVAILABILITY_DRAINING
+
+
+def _failed(task: objects.Task) -> bool:
+    """It did not run as it was to, by itself: not with its host."""
+    if ended(task):
+        return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
+    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # else it is kept

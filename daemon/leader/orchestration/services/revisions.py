@@ -1,0 +1,196 @@
+"""Earlier versions of a service: kept at each change that needs new tasks, and gone back to. Pure.
+
+A way back is a change like any other: it counts the generation up, and tasks that still run as that version did are
+taken over by it (daemon/leader/orchestration/services/rollout.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from google.protobuf.message import Message
+
+from daemon.leader.orchestration.services.secrets import missing_files
+from daemon.node.errors import Kind, Refused
+from daemon.state.leases import LeasePool
+from daemon.state.network_grants import check_address_grants
+from daemon.state.ports import Changes, PortLeases, settle_vip
+from daemon.state.routes import check_routes
+from daemon.state.services import as_tasks_see, network_of, volume_of
+from daemon.state.task_spec import spec_of_any
+from daemon.state.tasks import named_volumes
+from daemon.state.volumes import spec_of_slot
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http
+from raft.store import Store
+
+REVISIONS_MAX = 10  # of a service, besides the present one
+REVISIONS_BYTES_MAX = 256 << 10
+REVISIONS_TOGETHER_BYTES_MAX = 1 << 20  # of services that one transaction changes
+REASON_CHARACTERS_MAX = 300
+Rollout = objects.Rollout
+
+
+@dataclass
+class Collected:
+    """Changes that are made together or, where one of them is refused, not at all."""
+
+    created: list[Message] = field(default_factory=list)
+    updated: list[Message] = field(default_factory=list)
+    deleted: list[Message] = field(default_factory=list)
+
+    def create(self, stored: Message) -> None:
+        self.created.append(stored)
+
+    def update(self, stored: Message) -> None:
+        self.updated.append(stored)
+
+    def delete(self, stored: Message) -> None:
+        self.deleted.append(stored)
+
+    def into(self, changes: Changes) -> None:
+        for stored in self.created:
+            changes.create(stored)
+        for stored in self.updated:
+            changes.update(stored)
+        for stored in self.deleted:
+            changes.delete(stored)
+
+
+def start_rollout(
+    before: objects.Service,
+    after: objects.Service,
+    reasons: Sequence[str],
+    now_unix_ms: int,
+    back_to: int = 0,
+    together: int = 1,
+) -> None:
+    """`after`, whose spec is the new one, as it is when its tasks begin to be replaced. Changes it in place.
+    `together`: how many services the transaction may change so, which share the room for earlier versions."""
+    after.generation = before.generation + 1
+    keep_revision(before, after, min(REVISIONS_BYTES_MAX, REVISIONS_TOGETHER_BYTES_MAX // max(together, 1)))
+    after.rollout.CopyFrom(
+        Rollout(
+            state=Rollout.STATE_GOING,
+            generation=after.generation,
+            reason="; ".join(reasons)[:REASON_CHARACTERS_MAX],
+            started_unix_ms=now_unix_ms,
+            back_to=back_to,
+        )
+    )
+    if back_to:
+        after.rollout.config.CopyFrom(rollback_config(before, after))
+
+
+def rollback_config(before: objects.Service, after: objects.Service) -> objects.UpdateConfig:
+    """How a way back goes: as the version says that is left, or else the one that is gone back to."""
+    for service in (before, after):
+        if service.spec.HasField("rollback"):
+            return service.spec.rollback
+    return objects.UpdateConfig(parallelism=1)
+
+
+def keep_revision(before: objects.Service, after: objects.Service, bytes_max: int = REVISIONS_BYTES_MAX) -> None:
+    """Notes in `after` what the service was; the oldest versions make room."""
+    known = before.rollout if before.rollout.generation == before.generation else Rollout()
+    after.revisions.add(
+        generation=before.generation,
+        spec=before.spec,
+        image_digest=before.image_digest,
+        started_unix_ms=known.started_unix_ms or before.meta.created_unix_ms,
+        reason=known.reason,
+        failed=known.state not in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE),
+        back_to=known.back_to,
+        actor=known.actor if known.generation else before.actor,
+    )
+    if before.spec.http.routes:
+        after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
+    del after.revisions[:-REVISIONS_MAX]
+    if after.ByteSize() > bytes_max:  # one call, and seldom true
+        while len(after.revisions) > 1 and sum(each.ByteSize() for each in after.revisions) > bytes_max:
+            del after.revisions[0]
+
+
+def find_revision(service: objects.Service, number: int = 0) -> objects.Revision:
+    """The revision of this number, or the last that worked and is not what the service is. Raises Refused."""
+    name = f"{service.app}/{service.meta.name}"
+    if number:
+        for revision in service.revisions:
+            if revision.generation == number:
+                return revision
+        if number == service.generation:
+            raise Refused(f"{name} is at revision {number} already", Kind.NOT_POSSIBLE)
+        raise Refused(f"{name} has no revision {number}; `fairway service history {name}` lists them", Kind.NOT_FOUND)
+    for revision in reversed(service.revisions):
+        if not revision.failed and not same_tasks(revision, service):
+            return revision
+    raise Refused(f"{name} has no earlier revision that worked, so there is nothing to go back to", Kind.NOT_POSSIBLE)
+
+
+def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -> bool:
+    """Whether tasks of a revision, or a task, are what the service's new tasks would be."""
+    spec = spec_of_slot(service.spec, one.slot) if isinstance(one, objects.Task) else service.spec
+    return one.image_digest == service.image_digest and as_tasks_see(spec_of_any(one)) == as_tasks_see(spec)
+
+
+def plan_revert(
+    store: Store, leases: LeasePool, service: objects.Service, revision: objects.Revision, now_unix_ms: int, why: str
+) -> tuple[objects.Service, Collected]:
+    """The service on its way back, and all changes that this takes. The number of tasks stays what it is now,
+    how it follows the load, and the service's labels. Raises Refused where what the revision used has another holder,
+    or is gone."""
+    after = objects.Service()
+    after.CopyFrom(service)
+    after.spec.CopyFrom(revision.spec)
+    after.spec.replicas = service.spec.replicas
+    for name in ("autoscale", "zones"):
+        after.spec.ClearField(name)
+        if service.spec.HasField(name):
+            getattr(after.spec, name).CopyFrom(getattr(service.spec, name))
+    _keep_routes(service.spec, after.spec)
+    after.spec.ClearField("export")  # as with routes: none that was ended comes back
+    if service.spec.HasField("export"):
+        after.spec.export.CopyFrom(service.spec.export)
+    check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
+    check_address_grants(store, service.meta.tenant, {service.meta.name: after.spec})
+    after.image_digest = revision.image_digest
+    start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
+    after.rollout.message = why[:REASON_CHARACTERS_MAX]
+    if missing := _missing_parts(store, after):
+        raise Refused(
+            f"{', '.join(missing)}, which revision {revision.generation} of {service.app}/{service.meta.name} used, is "
+            "gone; deploy the older file instead",
+            Kind.NOT_POSSIBLE,
+        )
+    changes = Collected()
+    settle_vip(store, leases, changes, after)
+    ports = PortLeases(store, leases)
+    ports.want(after)
+    ports.settle(changes, set())
+    changes.update(after)
+    return after, changes
+
+
+def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
+    """No open route or expired certificate comes back. Only port and protocol belong to the earlier tasks."""
+    was = Http()
+    was.CopyFrom(earlier.http)
+    earlier.ClearField("http")
+    if present.HasField("http"):
+        earlier.http.CopyFrom(present.http)
+        if was.port and present.http.port:
+            earlier.http.port, earlier.http.http2 = was.port, was.http2
+            earlier.http.ClearField("backend_tls")
+            if was.HasField("backend_tls"):
+                earlier.http.backend_tls.CopyFrom(was.backend_tls)
+
+
+def _missing_parts(store: Store, service: objects.Service) -> list[str]:
+    """What its spec names and the store lacks, in words."""
+    place = (store, service.meta.tenant, service.app, service.spec)
+    return [
+        *(f"network {name}" for name in service.spec.networks if network_of(*place, name) is None),
+        *(f"volume {name}" for name in named_volumes(service.spec) if volume_of(*place, name) is None),
+        *missing_files(store, service.spec),
+    ]

@@ -1,0 +1,85 @@
+"""When a service, or a slot of it, can be left out of a pass. Pure.
+
+A slot is at rest when only a change to its own tasks, to their hosts or to its service can give the planner work there,
+and when nothing that is planned for other slots depends on it. A new reason to plan a slot must be added here; the
+tests compare every pass with a full one, and so show a reason that is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from daemon.leader.orchestration.services.job_runs import going
+from daemon.leader.orchestration.services.rollout import tracked
+from daemon.state.constraint_violations import misplaced
+from daemon.state.draft import Draft
+from daemon.state.services import is_job, is_ordered
+from daemon.state.tasks import ended, serving, settled, wanted
+from proto import objects_pb2 as objects
+
+
+@dataclass(frozen=True)
+class Unrest:
+    """Of a service after a pass. `slots`: those that are not at rest; None: it must be planned as a whole."""
+
+    slots: frozenset[int] | None
+    wake_at_unix_ms: int | None = None
+
+    @property
+    def restless(self) -> bool:
+        return self.slots is None or bool(self.slots)
+
+
+def has_separate_slots(service: objects.Service | None) -> bool:
+    """Nothing about the service itself, such as a rollout, ties its slots together."""
+    return service is not None and not (_is_busy(service) or is_job(service.spec) or is_ordered(service.spec))
+
+
+def by_slots(draft: Draft, service: objects.Service | None, slots: Collection[int]) -> bool:
+    """Whether planning these slots is as good as planning the service, if all others are at rest."""
+    if service is None or not has_separate_slots(service):
+        return False
+    return all(task.generation == service.generation for task in draft.tasks_of(service.meta.id, slots) if wanted(task))
+
+
+def unrest_of(
+    draft: Draft,
+    service_id: str,
+    slots: Collection[int] | None,
+    nodes: Mapping[str, objects.Node],
+    wake_at_unix_ms: int | None,
+) -> Unrest:
+    """Of a service whose `slots` have just been planned."""
+    service = draft.get(objects.Service, service_id)
+    if service is None:
+        return Unrest(frozenset(), wake_at_unix_ms)
+    if _is_busy(service) or going(service):
+        return Unrest(None, wake_at_unix_ms)
+    tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
+    restless = {task.slot for task, _ in misplaced(tasks, nodes)}
+    taken: set[int] = set()
+    for task in tasks:
+        if task.HasField("absence"):
+            restless.add(task.slot)
+        elif wanted(task) and not (job and ended(task)):
+            if task.slot in taken or task.generation != service.generation or _may_move(draft, task, nodes):
+                restless.add(task.slot)
+            taken.add(task.slot)
+    return Unrest(frozenset(restless), wake_at_unix_ms)
+
+
+def _is_busy(service: objects.Service) -> bool:
+    begins = service.rollout.generation == service.generation and not service.rollout.begun
+    rolls = not is_job(service.spec) and (begins or tracked(service) or service.HasField("traffic"))
+    return rolls or service.removing or not service.image_digest
+
+
+def _may_move(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    if task.shares_with:
+        return True
+    if (node := nodes.get(task.node_id)) is None or ended(task):
+        return False
+    if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
+        return True
+    return serving(task) and not settled(task, draft.now_unix_ms)

@@ -1,0 +1,82 @@
+"""The safety net: plans everything, a slice at a time, to find work that the agenda has missed. It commits nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.leader.orchestration.plan import plan
+from daemon.leader.orchestration.scope import Scope
+from daemon.leader.orchestration.services.steady_state import has_separate_slots
+from daemon.leader.orchestration.work_queue import SLOT_WEIGHT, Agenda, weight_of
+from daemon.state.services import follows_hosts
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+WEIGHT_MAX = 200  # of a slice, as in work_queue.py: under 10 ms
+
+
+class Sweep:
+    """Of one time in office."""
+
+    def __init__(self, store: Store, agenda: Agenda) -> None:
+        self._store = store
+        self._agenda = agenda
+        self._slices: Iterator[Scope] = iter(())
+        self._next: Scope | None = None
+
+    @property
+    def under_way(self) -> bool:
+        """The last step was not the last of its sweep."""
+        return self._next is not None
+
+    def step(self, now_unix_ms: int) -> list[str]:
+        """Plans the next slice. If that would change objects, puts it on the agenda and returns their names."""
+        if self._next is None:
+            self._slices = self._sliced()
+            self._next = next(self._slices)
+        scope, self._next = self._next, next(self._slices, None)
+        due = self._agenda.due(now_unix_ms)
+        scope.services = {key: slots for key, slots in scope.services.items() if key not in due.services}
+        scope.nodes -= due.nodes
+        scope.volumes -= due.volumes
+        scope.apps -= due.apps
+        scope.files -= due.files
+        for service_id in scope.services:
+            scope.add_service(service_id, self._agenda.unrest_of(service_id).slots)
+        ids = (f"new-{number}" for number in range(1 << 30))
+        found = plan(self._store, now_unix_ms, ids.__next__, scope, self._agenda.boundary).builder
+        if len(found):
+            self._agenda.add(scope)
+        return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
+
+    def _sliced(self) -> Iterator[Scope]:
+        scope, weight = Scope(last=False), 0
+        for part, part_weight in self._parts():
+            if weight and weight + part_weight > WEIGHT_MAX:
+                yield scope
+                scope, weight = Scope(last=False), 0
+            scope.add(part)
+            weight += part_weight
+        yield scope
+
+    def _parts(self) -> Iterator[tuple[Scope, int]]:
+        store, everything = self._store, Scope.everything(self._store)
+        for service_id in everything.services:
+            weight, service = weight_of(store, service_id, None), store.get(objects.Service, service_id)
+            if weight <= WEIGHT_MAX or service is None or not has_separate_slots(service):
+                yield Scope({service_id: None}), weight
+                continue
+            slots, count = sorted(self._slots(service)), WEIGHT_MAX // SLOT_WEIGHT
+            for first in range(0, len(slots), count):
+                yield Scope({service_id: set(slots[first : first + count])}), WEIGHT_MAX
+        yield from ((Scope(nodes={each}), 1) for each in sorted(everything.nodes))
+        yield from ((Scope(volumes={each}), 2) for each in sorted(everything.volumes))
+        yield from ((Scope(apps={each}), 5) for each in sorted(everything.apps))
+        yield from ((Scope(files={each}), 1) for each in sorted(everything.files))
+
+    def _slots(self, service: objects.Service) -> set[int]:
+        """All that have a task, or may need one."""
+        slots = {task.slot for task in self._store.table(objects.Task).by("service", service.meta.id)}
+        if follows_hosts(service.spec):
+            return slots.union(node.network.ordinal for node in self._store.table(objects.Node))
+        return slots.union(range(1, service.spec.replicas + 1))

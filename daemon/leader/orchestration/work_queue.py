@@ -1,0 +1,255 @@
+"""What the orchestrator has to look at: what changes have touched, and what waits for a time. Pure, but for its notes.
+
+The services that are due at one moment make a round. A large round is planned in slices, and its last one places the
+pending tasks, so that those of all services compete. A round that takes too long ends early, and the next goes on.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from daemon.leader.orchestration.plan import Plan, plan
+from daemon.leader.orchestration.scope import AppName, Scope
+from daemon.leader.orchestration.services.secrets import files_of, versions_of
+from daemon.leader.orchestration.services.steady_state import Unrest, has_separate_slots
+from daemon.state.services import follows_hosts
+from proto.objects_pb2 import App, Image, Network, Node, Service, Task, TaskFile, Tenant, Volume
+from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
+from raft.derived import Changed
+from raft.store import Store, Table
+
+M = TypeVar("M", bound=Message)
+
+KINDS = (Task, Service, Node, Volume, Image, Tenant, App, Network, TaskFile)
+SLICE_WEIGHT_MAX = 600  # of a round; the unit is about the work for one task
+SERVICE_WEIGHT = 5  # besides its tasks
+SLOT_WEIGHT = 3
+ROUND_MS_MAX = 2_000
+
+_AT_REST = Unrest(frozenset())
+
+
+class Agenda:
+    """Of one time in office; its first round is everything. Call `plan`, and `committed` if the plan was."""
+
+    def __init__(
+        self, store: Store, slice_weight_max: float = SLICE_WEIGHT_MAX, boundary: RoundFaultBoundary = NO_BOUNDARY
+    ) -> None:
+        self.store = store
+        self.boundary = boundary
+        self._slice_weight_max = slice_weight_max
+        self._followed: dict[type[Message], tuple[Table[Any], Changed[Any]]] = {}
+        self._now_unix_ms = 0
+        self._due = Scope()
+        self._round: deque[str] = deque()  # services of `_due`
+        self._round_unix_ms = 0
+        self._open: Scope | None = None  # of a plan that is not known to be committed
+        self._waiting = Scope()
+        self._unrest: dict[str, Unrest] = {}  # of services that are restless or wait for a time
+        self._restless: dict[AppName, set[str]] = {}
+        self._apps: dict[str, AppName] = {}  # of those in `_restless`
+        self._timers: list[tuple[int, str]] = []  # a heap; `_unrest` tells which still count
+        self._last_wake_at_unix_ms: int | None = None
+
+    @property
+    def in_round(self) -> bool:
+        """Services are known to be due, so the next pass should follow at once."""
+        return bool(self._due.services)
+
+    @property
+    def wake_at_unix_ms(self) -> int | None:
+        while self._timers and self.unrest_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
+            heapq.heappop(self._timers)
+        wakes = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
+        return min((each for each in wakes if each is not None), default=None)
+
+    def unrest_of(self, service_id: str) -> Unrest:
+        return self._unrest.get(service_id, _AT_REST)
+
+    def due(self, now_unix_ms: int) -> Scope:
+        """All that coming passes will look at, as far as is known now. Never alter it."""
+        self._collect(now_unix_ms)
+        known = Scope()
+        for part in (self._due, self._waiting, Scope.of(self.store, self.boundary.faults)):
+            known.add(part)
+        return known
+
+    def add(self, scope: Scope) -> None:
+        """Has the next round look at that too."""
+        self._due.add(scope)
+
+    def plan(self, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
+        """The next pass."""
+        self._collect(now_unix_ms)
+        due = self._due
+        if not self._round:
+            self._round.extend(sorted(due.services, key=self._urgency))
+            self._round_unix_ms = now_unix_ms
+        self._open = scope = Scope(nodes=due.nodes)
+        due.nodes, weight = set(), 0
+        while self._round and weight < self._slice_weight_max:
+            service_id = self._round.popleft()
+            if service_id in due.services:
+                scope.add_service(service_id, due.services.pop(service_id))
+                scope.add_service(service_id, self.unrest_of(service_id).slots)
+                weight += weight_of(self.store, service_id, scope.services[service_id])
+        if not 0 <= now_unix_ms - self._round_unix_ms < ROUND_MS_MAX:
+            self._round.clear()
+        scope.last = not self._round
+        if scope.last:
+            scope.add(Scope(volumes=due.volumes, apps=due.apps, files=due.files))
+            scope.add(self._waiting)
+            scope.add(Scope.of(self.store, self.boundary.faults))  # every round tries them again
+            self._due = Scope(due.services)
+        return plan(self.store, now_unix_ms, new_id, scope, self.boundary)
+
+    def committed(self, planned: Plan) -> None:
+        """Of the last plan."""
+        scope, self._open = self._open, None
+        assert scope is not None
+        for service_id, unrest in planned.planned.items():
+            del scope.services[service_id]
+            self._note(service_id, unrest)
+        if planned.more:
+            self._put_back(scope)
+        elif scope.last:
+            self._waiting, self._last_wake_at_unix_ms = planned.waiting, planned.last_wake_at_unix_ms
+            self.boundary.end_round()
+
+    def _urgency(self, service_id: str) -> tuple[int, bool]:
+        """By priority; then single slots, where something has happened to a task, before whole services."""
+        service = self.store.get(Service, service_id)
+        return -service.spec.precedence.priority if service else 0, self._due.services[service_id] is None
+
+    def _put_back(self, scope: Scope) -> None:
+        self._due.add(scope)
+        self._round.extendleft(reversed(scope.services))
+
+    def _note(self, service_id: str, unrest: Unrest) -> None:
+        before = self._unrest.pop(service_id, _AT_REST)
+        if unrest != _AT_REST:
+            self._unrest[service_id] = unrest
+        if unrest.wake_at_unix_ms is not None and unrest.wake_at_unix_ms != before.wake_at_unix_ms:
+            heapq.heappush(self._timers, (unrest.wake_at_unix_ms, service_id))
+            if len(self._timers) > 2 * len(self._unrest) + 100:
+                wakes = ((each.wake_at_unix_ms, key) for key, each in self._unrest.items())
+                self._timers = sorted((at, key) for at, key in wakes if at is not None)
+        if (app := self._apps.pop(service_id, None)) is not None:
+            self._restless[app].remove(service_id)
+            if not self._restless[app]:
+                del self._restless[app]
+        if unrest.restless and (service := self.store.get(Service, service_id)) is not None:
+            app = self._apps[service_id] = (service.meta.tenant, service.app)
+            self._restless.setdefault(app, set()).add(service_id)
+
+    # ---- from changes to what they touch ------------------------------------------------------
+
+    def _collect(self, now_unix_ms: int) -> None:
+        if self._open is not None:
+            self._put_back(self._open)
+            self._open = None
+        went_back, self._now_unix_ms = now_unix_ms < self._now_unix_ms, now_unix_ms
+        if went_back or not all(map(self._follows, KINDS)):
+            self._followed = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
+            self._due.add(Scope.everything(self.store))
+            self._wake(self._unrest)
+            return
+        apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
+        self._touch_by_parts()
+        shared = [self._touch_by_nodes(), self._touch_by_tenants(), bool(self._followed[Image][1].take())]
+        for app in self._restless if any(shared) else apps:  # services depend on, and share with, those of their app
+            self._wake(self._restless.get(app, ()))
+
+    def _follows(self, kind: type[Message]) -> bool:
+        known = self._followed.get(kind)
+        return known is not None and known[0] is self.store.table(kind) and not known[1].lost
+
+    def _changes(self, kind: type[M]) -> Iterator[tuple[M | None, M | None]]:
+        table, changed = self._followed[kind]
+        return ((before, table.get(identifier)) for identifier, before in changed.take().items())
+
+    def _versions(self, kind: type[M]) -> Iterator[M]:
+        """The changed objects as they were, and as they are."""
+        return (each for pair in self._changes(kind) for each in pair if each is not None)
+
+    def _wake(self, service_ids: Iterable[str]) -> None:
+        for service_id in service_ids:
+            self._due.add_service(service_id, ())  # a pass adds its restless slots
+
+    def _touch_by_time(self, now_unix_ms: int) -> Iterator[AppName]:
+        while self._timers and self._timers[0][0] <= now_unix_ms:
+            at_unix_ms, service_id = heapq.heappop(self._timers)
+            if (unrest := self.unrest_of(service_id)).wake_at_unix_ms == at_unix_ms:
+                self._unrest[service_id] = Unrest(unrest.slots)
+                self._wake([service_id])
+                if (service := self.store.get(Service, service_id)) is not None:
+                    yield service.meta.tenant, service.app
+
+    def _touch_by_tasks(self) -> Iterator[AppName]:
+        for task in self._versions(Task):
+            self._due.add_service(task.service_id, (task.slot,))
+            yield task.meta.tenant, task.app
+
+    def _touch_by_services(self) -> Iterator[AppName]:
+        has_files = len(self.store.table(TaskFile))
+        for service in self._versions(Service):
+            self._due.add_service(service.meta.id, None)
+            self._due.apps.add(app := (service.meta.tenant, service.app))
+            self._due.files.update(files_of(service) if has_files else ())
+            yield app
+
+    def _touch_by_parts(self) -> None:
+        due, store = self._due, self.store
+        due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
+        due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
+        for file in self._versions(TaskFile):
+            due.files.update(each.meta.id for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name))
+        for volume in self._versions(Volume):
+            due.volumes.add(volume.meta.id)
+            self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))
+
+    def _touch_by_nodes(self) -> bool:
+        due, store = self._due, self.store
+        ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
+        for _, node_id in ordinals:
+            due.nodes.add(node_id)
+            due.volumes.update(each.meta.id for each in store.table(Volume).grouped(_hosts_of, node_id))
+            for task in store.table(Task).by("node", node_id):
+                due.add_service(task.service_id, (task.slot,))
+        for service in store.table(Service).where(_follows_hosts) if ordinals else ():
+            due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
+        return bool(ordinals)
+
+    def _touch_by_tenants(self) -> bool:
+        changes = list(self._changes(Tenant))
+        if any(_host_pool(before) != _host_pool(after) for before, after in changes):
+            self._due.add(Scope.everything(self.store))
+        return bool(changes)
+
+
+def weight_of(store: Store, service_id: str, slots: set[int] | None) -> int:
+    """Of planning a service, or these slots of it."""
+    if slots is not None and has_separate_slots(store.get(Service, service_id)):
+        return SERVICE_WEIGHT + SLOT_WEIGHT * len(slots)
+    return SERVICE_WEIGHT + len(store.table(Task).ids_by("service", service_id))
+
+
+def _follows_hosts(service: Service) -> bool:
+    return follows_hosts(service.spec)
+
+
+def _absent_from(task: Task) -> tuple[str, ...]:
+    return (task.node_id,) if task.HasField("absence") else ()
+
+
+def _hosts_of(volume: Volume) -> list[str]:
+    return [volume.node_id, *(copy.node_id for copy in volume.copies)]
+
+
+def _host_pool(tenant: Tenant | None) -> tuple[object, ...]:
+    return (tenant.exclusive_hosts, *tenant.host_constraints) if tenant and tenant.host_constraints else ()

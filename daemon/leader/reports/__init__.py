@@ -1,0 +1,1 @@
+"""Merges what hosts report into the store."""

@@ -1,0 +1,47 @@
+"""Whether the cluster believes the address that a host reports of itself: pure.
+
+All other hosts build their networks upon it, so one that cannot be used would cost them theirs.
+"""
+
+from __future__ import annotations
+
+from daemon.node.config.checks import unicast_address_error
+from daemon.node.errors import Refused
+from daemon.node.identity.network_settings import check_outside_pools
+from daemon.state.site_rules import same_address
+from proto import objects_pb2 as objects
+from proto.rules.addresses import parse_address
+from raft.store import Store
+
+
+def address_problem(store: Store, node: objects.Node, address: str) -> str:
+    """Why not, in words; empty where it does."""
+    if address == node.address:
+        return ""
+    if problem := unicast_address_error(address):
+        return problem
+    parsed = parse_address(address)
+    others = [other for other in store.table(objects.Node) if other.meta.id != node.meta.id]
+    if others and (parsed.is_loopback or parsed.is_link_local):
+        return f"the other hosts cannot reach {address}"
+    for other in same_address(store, node, address):
+        # The address of a host that is down may have been given to another machine since.
+        if other.state != objects.NODE_STATE_DOWN:
+            return f"{address} is that of {other.meta.name}"
+    versions = {version_of(other.address) for other in others} - {0}
+    if versions and parsed.version not in versions:
+        return f"{address} is an IPv{parsed.version} address, and the other hosts have none"
+    try:
+        for cluster in store.table(objects.Cluster):
+            check_outside_pools(cluster.network, address)
+    except Refused as refused:
+        return refused.message
+    return ""
+
+
+def version_of(address: str) -> int:
+    """4 or 6; 0 where it is no address."""
+    try:
+        return parse_address(address).version
+    except ValueError:
+        return 0

@@ -1,0 +1,195 @@
+"""What hosts report, as one transaction: task states, descriptions, addresses and images held. Pure."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from copy import deepcopy
+from functools import partial
+
+from daemon.leader.reports.address import address_problem
+from daemon.leader.reports.conditions import merged
+from daemon.leader.reports.task_status import StatusMerge
+from daemon.leader.reports.volumes import merge_find, merge_report
+from daemon.state.claims import has_held_data
+from daemon.state.site_rules import is_free_key
+from proto import objects_pb2 as objects
+from proto.host_pb2 import EncryptionReport, HostReport
+from proto.storage_pb2 import VolumeFind, VolumeReport
+from raft.features import DATA_LEVEL
+from raft.store import Store
+from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+KEYS_MAX, KEY_BYTES = 2, 32
+PROBLEM_CHARACTERS_MAX = 500
+Told = tuple[str, VolumeReport | VolumeFind]  # and by which node
+
+
+def plan_reports(store: Store, reports: Iterable[tuple[str, HostReport]], now_unix_ms: int) -> TransactionBuilder:
+    """As `plan_some`, where all fits into one transaction."""
+    return plan_some(store, reports, now_unix_ms)[0]
+
+
+def plan_some(
+    store: Store, reports: Iterable[tuple[str, HostReport]], now_unix_ms: int
+) -> tuple[TransactionBuilder, bool]:
+    """`reports`: (node id, report) in the order of their arrival. No operations where nothing changed. Also whether
+    all of them are in it; if not, the same reports are planned again after it."""
+    tasks = StatusMerge(store, now_unix_ms)
+    nodes: dict[str, objects.Node] = {}
+    held: dict[str, Iterable[str]] = {}  # digests of images, by node id
+    volumes: dict[str, objects.Volume] = {}
+    discarded: set[tuple[str, str]] = set()  # (volume, host)
+    told: dict[str, list[Told]] = {}  # by volume
+    for node_id, report in reports:
+        if report.tasks:
+            tasks.add(node_id, report.tasks)
+        if report.HasField("description") or report.HasField("life") or report.address:
+            _edit(store, nodes, node_id, partial(_describe, report=report, store=store))
+        if report.conditions_changed:
+            noted = partial(_note_conditions, report=report, store=store, now_unix_ms=now_unix_ms)
+            _edit(store, nodes, node_id, noted)
+        if report.HasField("encryption"):
+            _edit(store, nodes, node_id, partial(_note_encryption, report=report.encryption))
+        if report.images_changed:
+            held[node_id] = report.images
+        if report.volumes_unchanged_known:
+            _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
+        discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
+        said: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
+        said += _assumed_finds(store, node_id, report)
+        for each in said:
+            told.setdefault(each.volume_id, []).append((node_id, each))
+    builder = tasks.builder()
+    for volume_id, node_id in sorted(discarded):
+        volume = store.get(objects.Volume, volume_id)
+        if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
+            builder.delete(volume)
+            volumes.pop(volume_id, None)
+            told.pop(volume_id, None)
+    for node in nodes.values():
+        builder.update(node)
+    for stored in (
+        *_with_holders(store, held),
+        *(volume for volume_id, volume in volumes.items() if volume_id not in told),
+    ):
+        builder.update(stored)
+    return builder, _note_volumes(store, builder, told, volumes, now_unix_ms) and not tasks.full
+
+
+def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
+    """An older build does not look for volumes. It is taken to have what the cluster says it has."""
+    for volume in store.table(objects.Volume) if report.address and report.feature_level < DATA_LEVEL else ():
+        if volume.HasField("search"):
+            find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
+            if volume.node_id == node_id and has_held_data(volume):
+                find.kind, find.pool, find.claim = VolumeFind.KIND_DATA, volume.pool, volume.claim.number
+            yield find
+
+
+def _note_volumes(
+    store: Store,
+    builder: TransactionBuilder,
+    reports: dict[str, list[Told]],
+    changed: dict[str, objects.Volume],
+    now_unix_ms: int,
+) -> bool:
+    """`changed`: volumes that differ from the store already. False where not all fit into the transaction."""
+    for volume_id, told in reports.items():
+        if (stored := store.get(objects.Volume, volume_id)) is None:
+            continue
+        if builder.size_bytes >= PLAN_BYTES_MAX:
+            return False
+        volume = objects.Volume()
+        volume.CopyFrom(changed.get(volume_id, stored))
+        for node_id, find in told:
+            if isinstance(find, VolumeFind):
+                merge_find(volume, node_id, find)
+        own = ((node_id, report) for node_id, report in told if isinstance(report, VolumeReport))
+        if any(merge_report(volume, node_id, report, now_unix_ms) for node_id, report in own):
+            builder.delete(stored)
+        elif volume != stored:
+            builder.update(volume)
+    return True
+
+
+def _edit(store: Store, changed: dict[str, objects.Node], node_id: str, change: Callable[[objects.Node], None]) -> None:
+    """Changes a copy of a node as the reports before left it; it counts only where it then differs."""
+    before = changed.get(node_id) or store.get(objects.Node, node_id)
+    if before is None:
+        return
+    node = objects.Node()
+    node.CopyFrom(before)
+    change(node)
+    if node != before:
+        changed[node_id] = node
+
+
+def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
+    if report.HasField("description"):
+        node.description.CopyFrom(report.description)
+    if (report.address or report.HasField("life")) and node.life != report.life:
+        node.life.CopyFrom(report.life)
+    if report.address:  # the first of a session: the description may take a while, who runs what is known at once
+        problem = address_problem(store, node, report.address)
+        if problem:
+            logger.warning("%s reports an address that is not believed: %s", node.meta.name, problem)
+        else:
+            node.address = report.address
+        if report.site_key != node.site_key and is_free_key(store, node.meta.id, report.site_key):
+            node.site_key = report.site_key
+        node.description.feature_level = report.feature_level
+        node.description.fairway_version = report.fairway_version
+    missing = list(node.description.missing_features)
+    if node.state == objects.NODE_STATE_READY:
+        node.state_message = "lacks " + "; ".join(missing) if missing else ""
+
+
+def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
+    down = {each.meta.id for each in store.table(objects.Node).where(_is_down)} if report.conditions else set()
+    conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
+    del node.conditions[:]
+    node.conditions.extend(conditions)
+
+
+def _is_down(node: objects.Node) -> bool:
+    return node.state == objects.NODE_STATE_DOWN
+
+
+def _note_encryption(node: objects.Node, report: EncryptionReport) -> None:
+    del node.network.keys[:]
+    node.network.keys.extend(key for key in report.keys[:KEYS_MAX] if len(key.public_key) == KEY_BYTES)
+    node.network.encryption_problem = report.problem[:PROBLEM_CHARACTERS_MAX]
+
+
+def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: str, unchanged: set[str]) -> None:
+    for known in store.table(objects.Volume).by("node", node_id):
+        if known.HasField("claim") or (known.meta.id in unchanged) == changed.get(known.meta.id, known).unchanged:
+            continue
+        volume = objects.Volume()
+        volume.CopyFrom(known)
+        volume.unchanged = known.meta.id in unchanged
+        changed[known.meta.id] = volume
+
+
+def _with_holders(store: Store, held: dict[str, Iterable[str]]) -> Iterable[objects.Image]:
+    """The images whose holders differ from what these hosts say."""
+    table = store.table(objects.Image)
+    changed: dict[str, objects.Image] = {}
+    for node_id, digests in held.items():
+        before = {image.meta.id: image for image in table.grouped(_holders, node_id)}
+        now = {image.meta.id: image for digest in digests for image in table.by("manifest", digest)}
+        for image_id in sorted(before.keys() ^ now.keys()):
+            if image_id not in changed:
+                changed[image_id] = deepcopy(now.get(image_id) or before[image_id])
+            if image_id in now:
+                changed[image_id].node_ids.append(node_id)
+            else:
+                changed[image_id].node_ids.remove(node_id)
+    return changed.values()
+
+
+def _holders(image: objects.Image) -> Iterable[str]:
+    return image.node_ids

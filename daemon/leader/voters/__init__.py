@@ -1,0 +1,1 @@
+"""Decides which hosts vote in Raft, and which one leads."""

@@ -1,0 +1,1 @@
+"""Reports on the cluster: events, metrics, history, diagnosis, alerts and webhooks."""

@@ -1,0 +1,85 @@
+"""Tells the leader the problems that only this host can see, when they begin and end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+
+from daemon.agent.reports import Reports
+from daemon.agent.usage.samples import UsageSample
+from daemon.monitoring.alerts.host_problems import Seen, symptoms_of
+from daemon.monitoring.alerts.log_watch import LogWatch
+from daemon.monitoring.doctor.findings.host import HostFacts
+from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
+from daemon.monitoring.doctor.host_check import standing_facts
+from daemon.monitoring.doctor.host_context import Subject
+from daemon.network.ingress.traffic import failing_text
+from net.proxy.model import full_name
+from proto.alerts_pb2 import Symptom, Symptoms
+from proto.process.fault_boundary import RoundFaultBoundary
+from spec.alerts import OOM_KILL, ROUTE_FAILING
+from spec.words import advice_in
+
+
+class HostSymptoms:
+    """`failing_routes`: each as (service, route), with the service as the proxy calls it."""
+
+    def __init__(
+        self,
+        subject: Subject,
+        reports: Reports,
+        logs: LogWatch,
+        failing_routes: Callable[[], Collection[tuple[str, str]]],
+    ) -> None:
+        self._subject, self._reports, self._logs = subject, reports, logs
+        self._failing_routes = failing_routes
+        self._boundary = RoundFaultBoundary("alert rules")
+        self._said: list[Symptom] | None = None
+        self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
+
+    def sampled(self, sample: UsageSample) -> None:
+        """A daemon that has just started knows no rates yet, and must not say that all is well."""
+        others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms()]
+        if sample.host_rates is not None:
+            seen = Seen(
+                sample,
+                HostFacts(**standing_facts(self._subject)),
+                self._subject.view.alert_rules,
+                others,
+                self._boundary,
+            )
+            self._said = symptoms_of(seen, self._said or ())
+            self._reports.symptoms(Symptoms(symptoms=self._said))
+            self._boundary.end_round()
+            for boundary in (self._boundary, self._logs.boundary):
+                self._reports.faults(boundary.planner, boundary.faults)
+
+    def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
+        """In tasks that run on. The leader knows of those that ended."""
+        before, self._oom_s = self._oom_s, {}
+        for task in sample.tasks:
+            slot = task.slot
+            killed_s = sample.monotonic_s if slot in sample.oom_kills else before.get(task.task_id)
+            if task.counters.oom_kills and killed_s is not None and sample.monotonic_s < killed_s + RECENT_MS / 1000:
+                self._oom_s[task.task_id] = killed_s
+                yield Symptom(
+                    alert=OOM_KILL,
+                    subject_id=task.service_id,
+                    task_id=task.task_id,
+                    reason=f"a process of {slot.service}.{slot.slot} was killed for lack of memory",
+                    advice=advice_in(slot.tenant, OOM_ADVICE.format(name=f"{slot.app}/{slot.service}")),
+                )
+
+    def _routes(self) -> Iterator[Symptom]:
+        routes: dict[str, list[str]] = {}
+        for service, route in self._failing_routes():
+            routes.setdefault(service, []).append(route)
+        for _, item in self._subject.view.items_of("frontend") if routes else ():
+            if (failing := routes.get(full_name(item.frontend))) is not None:
+                name = f"{item.frontend.app}/{item.frontend.service}"
+                advice = f"`fairway route logs {name}` and `fairway logs {name}` say more"
+                yield Symptom(
+                    alert=ROUTE_FAILING,
+                    subject_id=item.frontend.service_id,
+                    reason=failing_text([f"{name}/{route}" for route in sorted(failing)]),
+                    advice=advice_in(item.frontend.tenant, advice),
+                )

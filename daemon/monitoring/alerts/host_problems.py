@@ -1,0 +1,108 @@
+"""The problems that only a host can see, from a sample of its usage. Pure.
+
+A value just short of its threshold is reported too, as `near`, so that an alert ends further away than it began, also
+across restarts. A symptom keeps its first words while it lasts: the host then has nothing new to report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from daemon.agent.usage.samples import TaskSample, UsageSample
+from daemon.monitoring.doctor.findings.host import HostFacts, host_findings, volume_findings
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, Symptom
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
+from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
+from spec import alerts as names
+from spec.words import advice_in, bytes_text
+
+FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
+USAGE_MARGIN = 0.9  # of a threshold
+
+_OF_CHECKS = {
+    "disk": names.DISK_FILLING,
+    "inodes": names.DISK_FILLING,
+    "certificate": names.CERTIFICATE_EXPIRING,
+    "backup": names.BACKUP_OVERDUE,
+}
+
+RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
+
+
+@dataclass(frozen=True)
+class Seen:
+    """`facts`: of the certificate and backups. `others`: symptoms that need no margin."""
+
+    sample: UsageSample
+    facts: HostFacts
+    rules_of: RulesOf
+    others: Sequence[Symptom] = ()
+    boundary: FaultBoundary = NO_BOUNDARY
+
+
+def symptoms_of(seen: Seen, before: Iterable[Symptom]) -> list[Symptom]:
+    """One for each rule and subject; the most important first."""
+    found = _by_key(_judged(seen, margin=False))
+    for key, near in _by_key(_judged(seen, margin=True)).items():
+        found.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
+    for old in before:
+        new = found.get(key := (old.subject_id, old.alert))
+        same = new is not None and (new.near, new.severity, new.task_id) == (old.near, old.severity, old.task_id)
+        if same:
+            found[key] = old
+    return [found[key] for key in sorted(found, key=lambda key: (found[key].near, key))][: names.SYMPTOMS_MAX]
+
+
+def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
+    ranked = sorted(symptoms, key=lambda each: (each.severity, each.task_id))
+    return {(each.subject_id, each.alert): each for each in ranked}
+
+
+def _judged(seen: Seen, margin: bool) -> Iterator[Symptom]:
+    yield from seen.others
+    share = FREE_MARGIN if margin else 1.0
+    disks = [
+        replace(disk, free_bytes=int(disk.free_bytes * share), free_inodes=int(disk.free_inodes * share))
+        for disk in seen.sample.host.disks
+    ]
+    for finding in host_findings(replace(seen.facts, disks=disks)):
+        if finding.check in _OF_CHECKS:
+            yield _symptom(_OF_CHECKS[finding.check], "", finding)
+    for volume in seen.sample.volumes:
+        used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
+        judged = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
+        for finding in volume_findings(judged):
+            yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
+    for task in seen.sample.tasks:
+        for rule in seen.rules_of(task.service_id):
+            if reason := seen.boundary.run(task.service_id, _beyond, task, rule, USAGE_MARGIN if margin else 1.0):
+                slot = task.slot
+                yield Symptom(
+                    alert=rule.name,
+                    subject_id=task.service_id,
+                    task_id=task.task_id,
+                    reason=f"{slot.service}.{slot.slot} uses {reason}",
+                    advice=advice_in(slot.tenant, f"see `fairway stats {slot.app}/{slot.service} --since 1h`"),
+                )
+
+
+def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
+    severity = ALERT_SEVERITY_CRITICAL if finding.level == FINDING_LEVEL_ERROR else ALERT_SEVERITY_WARNING
+    return Symptom(alert=name, subject_id=subject_id, severity=severity, reason=finding.message, advice=finding.advice)
+
+
+def _beyond(task: TaskSample, rule: AlertRule, share: float) -> str:
+    """What the task uses, in words, if that reaches this share of the rule's threshold."""
+    used_bytes, limit_bytes = task.counters.memory_bytes, task.counters.memory_limit_bytes
+    if rule.cpu_percent and task.rates is not None:
+        percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)
+        if percent >= share * rule.cpu_percent:
+            whole = "its CPU limit" if task.cpu_limit_cores else "a core"
+            return f"{percent:.0f}% of {whole}; the threshold is {rule.cpu_percent}%"
+    if rule.memory_percent and limit_bytes and 100 * used_bytes >= share * rule.memory_percent * limit_bytes:
+        used = f"{used_bytes / limit_bytes:.0%} of its memory limit of {bytes_text(limit_bytes)}"
+        return f"{used}; the threshold is {rule.memory_percent}%"
+    if rule.memory_bytes and used_bytes >= share * rule.memory_bytes:
+        return f"{bytes_text(used_bytes)} of memory; the threshold is {bytes_text(rule.memory_bytes)}"
+    return ""

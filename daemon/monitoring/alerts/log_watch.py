@@ -1,0 +1,178 @@
+"""Follows the logs of this host's tasks whose service has a rule with a log pattern. Idle where none has."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+import trio
+
+from daemon.monitoring.alerts.log_lines import LINES_MAX, shown_line
+from daemon.node.host.view import HostView
+from proto.alerts_pb2 import AlertRule, Symptom
+from proto.host_pb2 import LogLine
+from proto.objects_pb2 import Task
+from proto.process import clock
+from proto.process.fault_boundary import FaultBoundary
+from proto.rules.log_pattern import LogPattern
+from runtime.errors import NotFound, RuntimeFailure
+from runtime.logs.choice import LogChoice
+from runtime.runtime import Runtime
+from spec.alerts import WITHIN_MS_DEFAULT
+from spec.words import advice_in, duration_text
+
+logger = logging.getLogger(__name__)
+
+PAUSE_S = 1.0  # between reads of a log that has nothing more, or is not there yet
+FULL_READ_BYTES_MIN, FULL_READ_LINES_MIN = 64 << 10, 2_000  # after such a read there is more
+SHARE_MAX = 0.1  # of a core, for the logs of one tenant
+SHOWN_S_MIN = 20.0  # longer than from one sample to the next
+
+
+@dataclass
+class _Matches:
+    """Of one rule, in all tasks of its service on this host."""
+
+    rule: AlertRule
+    pattern: LogPattern
+    seen_s: deque[float]  # of the last `count` ones
+    lines: deque[bytes] = field(default_factory=lambda: deque(maxlen=LINES_MAX))
+    task: Task = field(default_factory=Task)  # of the last one
+    reached_s: float | None = None  # when there last were `count` of them within the rule's time
+
+    @property
+    def within_s(self) -> float:
+        return (self.rule.within_ms or WITHIN_MS_DEFAULT) / 1000
+
+    def add(self, task: Task, text: bytes, seen_s: float) -> None:
+        if self.seen_s and seen_s - self.seen_s[-1] > self.within_s:
+            self.lines.clear()
+        self.seen_s.append(seen_s)
+        self.lines.append(text)
+        self.task = task
+        if len(self.seen_s) == self.seen_s.maxlen and seen_s - self.seen_s[0] <= self.within_s:
+            self.reached_s = max(seen_s, self.reached_s or seen_s)
+
+    def holds(self, now_s: float) -> bool:
+        return self.reached_s is not None and now_s - self.reached_s <= max(self.within_s, SHOWN_S_MIN)
+
+
+@dataclass
+class _Watched:
+    """One service, with one version of its rules."""
+
+    matches: list[_Matches]
+    followers: dict[str, trio.CancelScope] = field(default_factory=dict)  # by task id
+
+
+class LogWatch:
+    def __init__(self, view: HostView, runtime: Runtime) -> None:
+        self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
+        self._view, self._runtime = view, runtime
+        self._services: dict[str, _Watched] = {}
+        self._free_s: dict[str, float] = {}  # by tenant: when it may use the processor again
+        self._changed = trio.Event()
+
+    def changed(self) -> None:
+        """The view has."""
+        if self._services or self.boundary.faults or self._view.count("alerts"):
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        self._services = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._changed = trio.Event()
+                self._follow_view(nursery)
+                await self._changed.wait()
+
+    def symptoms(self) -> Iterator[Symptom]:
+        now_s = clock.monotonic_s()
+        for service_id, watched in self._services.items():
+            for each in (each for each in watched.matches if each.holds(now_s)):
+                rule, task = each.rule, each.task
+                often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
+                words = often if rule.count > 1 else f"the log of {task.meta.name} matches"
+                yield Symptom(
+                    alert=rule.name,
+                    subject_id=service_id,
+                    task_id=task.meta.id,
+                    reason=f"{words} {rule.log_pattern[:200]}",
+                    advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
+                    log_lines=map(shown_line, each.lines),
+                )
+
+    def _rules(self, service_id: str) -> list[AlertRule]:
+        return [rule for rule in self._view.alert_rules(service_id) if rule.log_pattern]
+
+    def _follow_view(self, nursery: trio.Nursery) -> None:
+        tasks = {task.meta.id: task for task in self._view.tasks}
+        for service_id, watched in list(self._services.items()):
+            if self._rules(service_id) != [each.rule for each in watched.matches]:
+                for scope in self._services.pop(service_id).followers.values():
+                    scope.cancel()
+            for task_id in watched.followers.keys() - tasks.keys():  # it reads on to the end of the log
+                del watched.followers[task_id]
+        watched_tasks = (
+            [task for task in tasks.values() if self._rules(task.service_id)] if self.boundary.faults else []
+        )
+        self.boundary.keep_only({key for task in watched_tasks for key in (task.meta.id, task.service_id)})
+        for task in tasks.values():
+            if task.service_id not in self._services and (rules := self._rules(task.service_id)):
+                self.boundary.run(task.service_id, self._watch, task.service_id, rules)
+            if (known := self._services.get(task.service_id)) is not None and task.meta.id not in known.followers:
+                known.followers[task.meta.id] = trio.CancelScope()
+                nursery.start_soon(self._follow, task, known, known.followers[task.meta.id])
+
+    def _watch(self, service_id: str, rules: Sequence[AlertRule]) -> None:
+        matches = [_Matches(rule, LogPattern(rule.log_pattern), deque(maxlen=rule.count or 1)) for rule in rules]
+        self._services[service_id] = _Watched(matches)
+
+    async def _follow(self, task: Task, watched: _Watched, scope: trio.CancelScope) -> None:
+        """From as far back as lines count, so that a daemon that restarts finds what the previous one had."""
+        began_unix_ms = clock.unix_ms()
+        since_unix_ms = began_unix_ms - int(1000 * max(each.within_s for each in watched.matches))
+        with scope, self.boundary.containing(task.meta.id):
+            while True:
+                is_known = task.meta.id in watched.followers
+                try:
+                    await self._read(task, watched, since_unix_ms, began_unix_ms)
+                    return
+                except NotFound:
+                    pass
+                except (RuntimeFailure, OSError) as error:
+                    logger.debug("the log of %s cannot be read for alerts: %s", task.meta.name, error)
+                    since_unix_ms = clock.unix_ms()
+                if not is_known:
+                    return
+                await trio.sleep(PAUSE_S)
+
+    async def _read(self, task: Task, watched: _Watched, since_unix_ms: int, began_unix_ms: int) -> None:
+        log = self._runtime.read_log(task.meta.id, follow=True, choice=LogChoice(since_unix_ms=since_unix_ms))
+        lines: list[LogLine] = []
+        async for line in log:
+            lines.append(line)
+            if log.more_at_hand:
+                continue
+            found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
+            now_s, now_unix_ms = clock.monotonic_s(), clock.unix_ms()
+            for matches, hit in found:
+                # A new line counts from when it is read: a log that is written faster than that is not passed over.
+                unix_ms = hit.unix_ns // 1_000_000
+                matches.add(task, hit.text, now_s - (unix_ms < began_unix_ms) * (now_unix_ms - unix_ms) / 1000)
+            tenant = task.meta.tenant
+            self._free_s[tenant] = max(self._free_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
+            size_bytes = sum(len(each.text) for each in lines)
+            is_behind = size_bytes >= FULL_READ_BYTES_MIN or len(lines) >= FULL_READ_LINES_MIN
+            lines = []
+            await trio.sleep(max(self._free_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
+
+
+def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
+    """And the CPU seconds that it took."""
+    began_s = clock.thread_cpu_s()
+    found = [(each, line) for each in rules for line in lines if each.pattern.matches(line.text)]
+    return found, clock.thread_cpu_s() - began_s

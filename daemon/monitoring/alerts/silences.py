@@ -1,0 +1,104 @@
+"""Creating and ending silences. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from daemon.monitoring.alerts.states import is_open, matches
+from daemon.node.errors import Kind, Refused
+from daemon.state.history import kind_word_of, name_of
+from daemon.state.lookup import did_you_mean
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert, CreateSilenceReply, CreateSilenceRequest, Silence
+from proto.http_pb2 import Certificate
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import nameable, whole
+from spec.alerts import DEFAULT_ALERTS
+from spec.words import duration_text
+
+DURATION_MS_MAX = 90 * 86_400_000
+COMMENT_CHARACTERS_MAX = 500
+SILENCES_MAX = 200  # of one tenant, and of the cluster
+ID_CHARACTERS_MIN = 4
+
+
+def plan_silence(
+    store: Store, request: CreateSilenceRequest, tenant: str, actor: str, now_unix_ms: int, new_id: Callable[[], str]
+) -> tuple[CreateSilenceReply, TransactionBuilder]:
+    """`tenant`: whose alerts a request without a target means; empty: all. Raises Refused."""
+    if not 1000 <= request.duration_ms <= DURATION_MS_MAX:
+        raise Refused(f"a silence lasts between 1 s and {duration_text(DURATION_MS_MAX)}")
+    if len(request.comment) > COMMENT_CHARACTERS_MAX:
+        raise Refused(f"the comment has {len(request.comment)} characters; the limit is {COMMENT_CHARACTERS_MAX}")
+    seen = nameable(store)
+    silence = _scope(seen, request.target) if request.target else Silence(meta=objects.Meta(tenant=tenant))
+    if request.alert:
+        _check_name(seen, request.alert, silence)
+        silence.alert = request.alert
+    if sum(each.meta.tenant == silence.meta.tenant for each in whole(store).table(Silence)) >= SILENCES_MAX:
+        raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
+    silence.meta.id, silence.meta.format = new_id(), 1
+    silence.meta.name = silence.meta.id[:8]
+    silence.ends_unix_ms, silence.comment, silence.created_by = (
+        now_unix_ms + request.duration_ms,
+        request.comment,
+        actor,
+    )
+    count = sum(is_open(each) and matches(silence, each) for each in seen.table(Alert))
+    return CreateSilenceReply(silence=silence, alert_count=count), TransactionBuilder().create(silence)
+
+
+def plan_end(store: Store, text: str) -> tuple[Silence, TransactionBuilder]:
+    """Raises Refused."""
+    found = [each for each in nameable(store).table(Silence) if _has_id(each, text)]
+    if len(found) > 1:
+        raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
+    if not found:
+        raise Refused(f"there is no silence {text[:80]!r}; `fairway alert silences` lists them", Kind.NOT_FOUND)
+    return found[0], TransactionBuilder().delete(found[0])
+
+
+def _has_id(stored: Any, text: str) -> bool:
+    return len(text) >= ID_CHARACTERS_MIN and stored.meta.id.startswith(text)
+
+
+def _scope(store: Store, target: str) -> Silence:
+    found = dict(_meanings(store, target, short=False)) or dict(_meanings(store, target, short=True))
+    if not found:
+        known = (name_of(each) for kind in (objects.Node, objects.App, objects.Service) for each in store.table(kind))
+        rule = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
+        raise Refused(
+            f"there is no alert, host, app, service or volume {target[:80]!r}{did_you_mean(target[:80], known)}{rule}",
+            Kind.NOT_FOUND,
+        )
+    if len({each.SerializeToString() for each in found.values()}) > 1:
+        raise Refused(f"{target!r} may be {' or '.join(sorted(found)[:5])}; give the ID of one, or use --tenant")
+    return next(iter(found.values()))
+
+
+def _meanings(store: Store, target: str, short: bool) -> Iterator[tuple[str, Silence]]:
+    """Each in words. `short`: a name without its app, or the beginning of an alert's id."""
+    for kind in (objects.Node, objects.App, objects.Service, objects.Volume, Certificate):
+        stored: Any
+        for stored in store.table(kind):
+            if target in ((stored.meta.name,) if short else (stored.meta.id, name_of(stored))):
+                tenant = "" if kind is objects.Node else tenant_of(stored)
+                subject = "" if kind is objects.App else name_of(stored)
+                words = f"{kind_word_of(stored)} {name_of(stored)} ({stored.meta.id})"
+                yield words, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
+    for alert in store.table(Alert) if short else ():
+        if _has_id(alert, target) or (target == alert.subject and alert.subject_kind in ("cluster", "maintenance")):
+            name = "" if target == alert.subject else alert.meta.name
+            meta = objects.Meta(tenant=alert.meta.tenant)
+            yield f"alert {alert.meta.id}", Silence(meta=meta, app=alert.app, subject=alert.subject, alert=name)
+
+
+def _check_name(store: Store, name: str, silence: Silence) -> None:
+    if silence.alert not in ("", name):
+        raise Refused(f"that alert is {silence.alert}, not {name[:80]}")
+    rules = (rule.name for service in store.table(objects.Service) for rule in service.spec.alerts.rules)
+    if name not in (known := {*DEFAULT_ALERTS, *rules}):
+        raise Refused(f"there is no alert named {name[:80]!r}{did_you_mean(name[:80], known)}", Kind.NOT_FOUND)

@@ -1,0 +1,69 @@
+"""What one host says of itself when the doctor asks: examination, paths, metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.monitoring.doctor.host_check import Examiner
+from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.prober import Prober
+from daemon.node.errors import Kind, Refused
+from daemon.node.metrics import Registry
+from net.errors import NetworkError
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import ExamineReply, ObservePathRequest, PathObservation, ReadMetricsReply
+from proto.host_pb2 import ReadPolicyCountsReply
+
+AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some CPU
+
+
+class HostDoctor:
+    """Of a host in a cluster."""
+
+    def __init__(
+        self,
+        subject: Subject,
+        reports: Reports,
+        metrics: Registry,
+        may_go: Callable[[], Mapping[int, str]],
+    ) -> None:
+        """`may_go`: what frees room on a full file system, by device."""
+        self._metrics = metrics
+        self._network = subject.network
+        self._prober = Prober(subject.network, reports, metrics)
+        self._view = subject.view
+        self._examiner = Examiner(subject.system, subject, self._prober.failing, may_go)
+        self._room = trio.CapacityLimiter(AT_ONCE_MAX)
+
+    async def run(self) -> None:
+        """Probes other hosts until cancelled."""
+        await self._prober.run()
+
+    def known_nodes(self) -> list[objects.Node]:
+        """All of the cluster, as this host was told last."""
+        return self._view.nodes
+
+    async def examine(self) -> ExamineReply:
+        async with self._room:
+            return await self._examiner.examine()
+
+    async def observe_path(self, request: ObservePathRequest) -> PathObservation:
+        """Raises Refused where this host's network is not known yet."""
+        async with self._room:
+            try:
+                return await self._network.observe_path(request)
+            except NetworkError as error:
+                raise Refused(str(error), Kind.UNAVAILABLE) from error
+
+    async def read_policy_counts(self) -> ReadPolicyCountsReply:
+        """Raises Refused where the kernel does not tell."""
+        try:
+            return await self._network.policy_counts()
+        except NetworkError as error:
+            raise Refused(str(error), Kind.UNAVAILABLE) from error
+
+    async def read_metrics(self) -> ReadMetricsReply:
+        return ReadMetricsReply(text=await self._metrics.read())

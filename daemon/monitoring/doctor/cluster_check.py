@@ -1,0 +1,180 @@
+"""Asks hosts how they are, at once and in bounded time, and judges it together (findings/cluster.py)."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Sequence
+
+import grpc
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.findings.addresses import address_findings
+from daemon.monitoring.doctor.findings.builders import note
+from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, in_order
+from daemon.monitoring.doctor.findings.disks import disk_quota_findings
+from daemon.monitoring.doctor.findings.host import CHECKS as HOST_CHECKS
+from daemon.monitoring.doctor.findings.regions import region_findings
+from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
+from daemon.monitoring.doctor.findings.sites import relay_findings
+from daemon.monitoring.doctor.findings.unused_data import unused_findings
+from daemon.monitoring.doctor.raft_status import ask_voters
+from daemon.network.ingress.certificates.route_ca import describe
+from daemon.node.identity.certificates import load_certificate, validity_unix_ms
+from daemon.node.rpc.fan_out import ask_each
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.site_rules import is_any_stretched
+from proto import control_pb2 as control
+from proto import doctor_pb2 as doctor
+from proto import objects_pb2 as objects
+from proto.data_backups_pb2 import BackupTarget
+from proto.faults_pb2 import PlannerFault
+from proto.http_pb2 import Certificate
+from proto.maintenance_pb2 import Maintenance
+from proto.process import clock
+from proto.process.grpc_trio import call
+from proto.regions_pb2 import Region
+from proto.rules.addresses import place_text
+from proto.webhooks_pb2 import Webhook
+
+HOST_S_MAX = 5.0
+KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
+
+
+class Consultation:
+    """On any voter, with or without a majority."""
+
+    def __init__(self, context: VoterContext, own: HostDoctor) -> None:
+        self._context = context
+        self._own = own
+
+    async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
+        """`hosts_max`: as in DoctorRequest."""
+        context, store = self._context, self._context.store
+        if context.leadership.current is None:
+            await context.is_up_to_date()  # with the change that the caller has just made, if a leader answers
+        known = list(store.table(objects.Node)) or self._own.known_nodes()  # empty where it takes no part in consensus
+        nodes = sorted(known, key=lambda node: node.meta.name)
+        own_id = context.identity.node_id
+        answers: dict[str, Answer | str] = {}
+        raft = control.RaftStatusReply()
+
+        async def ask_raft() -> None:
+            raft.CopyFrom(await ask_voters(context, nodes))
+
+        async def ask_self() -> None:
+            answers[own_id] = Answer(await self._own.examine())
+
+        others = [node for node in nodes if node.meta.id != own_id and node.state != objects.NODE_STATE_DOWN]
+        chosen = _most_telling(others, hosts_max - 1) if hosts_max else others
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask_raft)
+            nursery.start_soon(ask_self)
+            await ask_each(chosen, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
+        facts = ClusterFacts(
+            nodes,
+            answers,
+            raft,
+            list(store.table(objects.Service)),
+            list(store.table(objects.Task)),
+            clock.unix_ms(),
+            self._ca_left_ms(),
+            {
+                lease.meta.name.partition("/")[2]
+                for lease in store.table(objects.Lease)
+                if lease.kind == objects.Lease.KIND_FLOATING_ADDRESS and lease.holder_id
+            },
+            any(cluster.rebalancing.after_return for cluster in store.table(objects.Cluster)),
+            list(store.table(Webhook)),
+            list(store.table(Certificate)),
+            list(store.table(objects.Volume)),
+            list(store.table(Maintenance)),
+            list(store.table(BackupTarget)),
+            list(store.table(PlannerFault)),
+            is_rehearsal(store),
+            context.member.status().lacks_state,
+        )
+        found = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
+        found += relay_findings(nodes) if is_any_stretched(store) else ()
+        found += address_findings(store)
+        found += unused_findings(store)
+        found += disk_quota_findings(store.table(objects.Tenant))
+        if store.table(objects.Cluster):
+            found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
+        return doctor.DoctorReply(
+            findings=found,
+            hosts_asked=[node.meta.name for node in nodes if node.meta.id in answers],
+            hosts_answered=[node.meta.name for node in nodes if isinstance(answers.get(node.meta.id), Answer)],
+            checks=[*CHECKS, *HOST_CHECKS],
+            asked=next((node.meta.name for node in nodes if node.meta.id == own_id), own_id),
+            hosts_left_out=len(others) - len(chosen),
+        )
+
+    async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str], briefly: bool) -> None:
+        context = self._context
+        channel = (
+            context.peers.briefly(node.meta.id, node.address, node.api_port)
+            if briefly
+            else contextlib.nullcontext(context.host(node))
+        )
+        began = clock.unix_s()
+        try:
+            async with channel as stub:
+                reply: doctor.ExamineReply = await call(
+                    stub.Examine(doctor.ExamineRequest(), timeout=HOST_S_MAX)  # type: ignore[arg-type]
+                )
+        except grpc.aio.AioRpcError as error:
+            answers[node.meta.id] = why(node, error)
+            return
+        ended = clock.unix_s()
+        # Its clock was read at the end of its examination, somewhere before its answer arrived.
+        answers[node.meta.id] = Answer(reply, reply.clock_unix_ms - ended * 1000, min(250.0, (ended - began) * 500))
+
+    def _ca_left_ms(self) -> int | None:
+        for cluster in self._context.store.table(objects.Cluster):
+            expires = validity_unix_ms(load_certificate(cluster.ca_certificate_pem))[1]
+            return expires - clock.unix_ms()
+        return None
+
+
+def _most_telling(nodes: Sequence[objects.Node], count: int) -> Sequence[objects.Node]:
+    if len(nodes) <= count:
+        return nodes
+    shuffled = random.sample(nodes, len(nodes))
+    return sorted(shuffled, key=lambda node: (not node.voter, not node.conditions and not node.state_message))[:count]
+
+
+def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
+    """Why a host did not answer, to be put behind its name."""
+    if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
+        return f"does not answer at {place_text(node.address, node.api_port)}"
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+        return "runs a fairwayd that cannot be asked this; is it of an older version?"
+    return f"answers: {error.details() or error.code().name.lower()}"
+
+
+def alone(
+    reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
+) -> doctor.DoctorReply:
+    """What one host says of itself, where nobody else can be asked. `why`: in place of the usual note."""
+    found = [doctor.Finding(where=name)]
+    found[0].MergeFrom(
+        why
+        or note(
+            "hosts",
+            "this host is a worker: only it was looked at"
+            if member
+            else "this host belongs to no cluster: only the machine was looked at",
+            "run `fairway doctor` on a voter, or with an operator's context, for the whole cluster"
+            if member
+            else "`fairway init` makes a cluster, `fairway join` enters one",
+        )
+    )
+    for finding in reply.findings:
+        found.append(doctor.Finding(where=name))
+        found[-1].MergeFrom(finding)
+    return doctor.DoctorReply(
+        findings=in_order(found), hosts_asked=[name], hosts_answered=[name], checks=reply.checks, asked=name
+    )

@@ -1,0 +1,139 @@
+"""What `doctor` says of data that are in no backup, or in one that may not restore. Pure.
+
+These are notes: a cluster without backups is healthy, and scripts rely on the exit status.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from daemon.monitoring.doctor.findings.builders import shown_note
+from daemon.state.claims import has_held_data, is_lost
+from daemon.state.services import is_job
+from daemon.state.tasks import alive, data_mounts
+from daemon.state.tenants import advice_on, name_in_cluster, tenant_of
+from daemon.state.volumes import key_in_file
+from proto.data_backups_pb2 import BackupTarget
+from proto.doctor_pb2 import Finding
+from proto.objects_pb2 import Mount, Service, Task, Volume
+from spec.volumes.backup_recipes import has_dump
+from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
+from spec.words import in_tenant
+
+CHECK = "backups"
+FINDINGS_MAX = 200
+SCHEDULE = '"0 3 * * *"'
+# By the last part of the name of an image.
+RECIPES = {
+    **dict.fromkeys(("postgres", "postgis", "timescaledb", "timescaledb-ha", "pgvector"), "postgres"),
+    "mariadb": "mariadb",
+    **dict.fromkeys(("valkey", "redis"), "valkey"),
+}
+
+App = tuple[str, str]  # tenant and name
+
+
+def coverage_findings(
+    volumes: Sequence[Volume], services: Sequence[Service], tasks: Sequence[Task], targets: Sequence[BackupTarget]
+) -> list[Finding]:
+    present = sorted((each for each in services if not each.removing), key=name_in_cluster)
+    by_app: dict[App, list[Service]] = defaultdict(list)
+    for service in present:
+        by_app[tenant_of(service), service.app].append(service)
+    held = sorted(filter(_holds_data, volumes), key=name_in_cluster)
+    anonymous = {task.service_id: task for task in tasks if alive(task) and task.status.keeps_data}
+    lasting = [each for each in present if not is_job(each.spec)]
+    found = [
+        *_live_copies(held, lasting, by_app),
+        *_without_schedule(held, by_app, targets),
+        *(_anonymous(each, anonymous[each.meta.id]) for each in lasting if each.meta.id in anonymous),
+        *(finding for each in present for finding in _elsewhere(each)),
+    ]
+    if (more := len(found) - FINDINGS_MAX) > 0:
+        found[FINDINGS_MAX:] = [shown_note(CHECK, f"{more} more notes on data without a sound backup are left out", "")]
+    return found
+
+
+def recipe_for(image: str) -> str:
+    """Empty for an image that has none."""
+    return RECIPES.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], "")
+
+
+def _holds_data(volume: Volume) -> bool:
+    gone = volume.removing or is_lost(volume)
+    return has_held_data(volume) and not (gone or volume.unchanged or volume.storage.driver == MEMORY)
+
+
+def _without_schedule(
+    volumes: Sequence[Volume], by_app: dict[App, list[Service]], targets: Sequence[BackupTarget]
+) -> Iterator[Finding]:
+    """Copies on other hosts are no backup: they follow a mishap within a minute."""
+    target = targets[0].meta.name if len(targets) == 1 else "TARGET"
+    first = "" if targets else "create a target (`fairway backup target create --help`), and "
+    in_files: dict[App, dict[str, None]] = defaultdict(dict)
+    for volume in (each for each in volumes if not each.backup.cron):
+        app, message = (tenant_of(volume), volume.app), f"no scheduled backup has volume {name_in_cluster(volume)}"
+        if Can.FILES not in capabilities(volume.storage):
+            yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
+        elif key := key_in_file(volume, by_app.get(app, ())):
+            in_files[app][key] = None
+        else:
+            options = f"--to {volume.backup.target or target} --schedule {SCHEDULE}"
+            advice = f"{first}run `fairway volume backup {full_name(volume)} {options}`"
+            yield shown_note(CHECK, message, advice_on(volume, advice))
+    for (tenant, name), keys in in_files.items():
+        names = in_tenant(", ".join(f"{name}/{key}" for key in keys), tenant)
+        entry = f"{next(iter(keys))}: {{x-fairway: {{backup: {{to: {target}, schedule: {SCHEDULE}}}}}}}"
+        advice = f"{first}give each a schedule under the top-level `volumes` of the Compose file, as in `{entry}`"
+        yield shown_note(CHECK, f"no scheduled backup has volume{'s' * (len(keys) > 1)} {names}", advice)
+
+
+def _anonymous(service: Service, task: Task) -> Finding:
+    """Those that an image declares are known only to the task's host."""
+    mounts = service.spec.container.mounts
+    paths = [each.target for each in mounts if each.kind == Mount.KIND_VOLUME and not each.source]
+    where = f"at {', '.join(paths)}" if paths else "that its image declares"
+    place = f"{task.app}/{task.meta.name}:{paths[0] if paths else 'PATH'}"
+    advice = (
+        f"if its data matter, save them with `fairway cp -a {place}/. saved`, since the next step deletes them. Then "
+        f"mount a named volume with x-fairway.backup there, deploy, and run `fairway cp -a saved/. {place}`"
+    )
+    message = f"no backup has the anonymous volume of {name_in_cluster(service)} {where}"
+    return shown_note(CHECK, message, advice_on(service, advice))
+
+
+def _elsewhere(service: Service) -> Iterator[Finding]:
+    name, mounts = name_in_cluster(service), service.spec.container.mounts
+    if paths := data_mounts(service.spec):
+        advice = "back it up on the host, or bring it into a named volume: `fairway volume import --help`"
+        yield shown_note(CHECK, f"Fairway does not back up the host path {', '.join(paths)} of {name}", advice)
+    if remote := [each.target for each in mounts if each.kind == Mount.KIND_REMOTE and not each.read_only]:
+        message = f"Fairway does not back up the network volume of {name} at {', '.join(remote)}"
+        yield shown_note(CHECK, message, "back it up on its server")
+
+
+def _live_copies(
+    volumes: Sequence[Volume], services: Sequence[Service], by_app: dict[App, list[Service]]
+) -> Iterator[Finding]:
+    live: dict[str | tuple[str, str, str], Volume] = {}  # by id, and by app and key in its file
+    for volume in filter(_is_copied_live, volumes):
+        app = tenant_of(volume), volume.app
+        live[volume.meta.id] = live[*app, key_in_file(volume, by_app.get(app, ()))] = volume
+    for service in services if live else ():
+        spec = service.spec
+        if has_dump(spec.backup) or not (recipe := recipe_for(spec.container.image)):
+            continue
+        written = (each for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME and not each.read_only)
+        keys = (spec.external_volumes.get(e.source) or (tenant_of(service), service.app, e.source) for e in written)
+        if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
+            message = (
+                f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
+                "whose files may not fit together"
+            )
+            yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {recipe}}}`")
+
+
+def _is_copied_live(volume: Volume) -> bool:
+    has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+    return volume.HasField("backup") and not has_snapshots

@@ -1,0 +1,18 @@
+"""What `doctor` says of backup targets. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from daemon.monitoring.doctor.findings.builders import shown_note, warning
+from daemon.state.backups import target_problems
+from proto.data_backups_pb2 import BackupTarget
+from proto.doctor_pb2 import Finding
+
+
+def backup_findings(targets: Sequence[BackupTarget], now_unix_ms: int) -> Iterator[Finding]:
+    for target in targets:
+        yield from (warning("volumes", each.message, each.advice) for each in target_problems(target, now_unix_ms))
+    if targets and not any(each.HasField("policy") for each in targets):
+        advice = f"`fairway backup cluster --to {targets[0].meta.name}`"
+        yield shown_note("volumes", "the cluster's state and its loaded images go to no backup target", advice)

@@ -1,0 +1,59 @@
+"""What is wrong with the certificates of routes, for `doctor` and for alerts. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+
+from daemon.monitoring.doctor.findings.builders import error, several, warning
+from daemon.monitoring.doctor.findings.host import CERTIFICATE_LEFT_MS_WARN
+from daemon.state.tenants import advice_on
+from proto.doctor_pb2 import Finding
+from proto.http_pb2 import Certificate
+from spec.pages import Page
+from spec.words import utc_text
+
+LIFETIME_LEFT_MIN = 0.05  # of a certificate; it is renewed long before
+
+
+def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) -> Iterator[Finding]:
+    own: dict[tuple[str, ...], list[Certificate]] = {}  # one secret may serve many host names
+    for each in sorted(certificates, key=lambda each: each.meta.name):
+        if each.own.problem:
+            own.setdefault(tuple(each.own.file_ids), []).append(each)
+    yield from (_own_certificate_finding(each, now_unix_ms) for each in own.values())
+    yield from filter(None, (_certificate_finding(each, now_unix_ms) for each in certificates))
+
+
+def _own_certificate_finding(users: Sequence[Certificate], now_unix_ms: int) -> Finding:
+    own, hosts = users[0].own, several([each.meta.name for each in users])
+    works_tomorrow = own.not_before_unix_ms <= now_unix_ms < own.not_after_unix_ms - 86_400_000
+    advice = advice_on(users[0], f"deploy a new one, or run `fairway secret rotate {own.secret} FILE`")
+    return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {own.problem}", advice)
+
+
+def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding | None:
+    left_ms = certificate.not_after_unix_ms - now_unix_ms
+    lifetime_ms = certificate.not_after_unix_ms - certificate.not_before_unix_ms
+    overdue = certificate.issuer and lifetime_ms and left_ms < lifetime_ms * LIFETIME_LEFT_MIN
+    if not (certificate.problem or overdue):
+        return None
+    hours = left_ms // 3_600_000
+    state = (
+        f"has a certificate for {hours} more hours, and gets no new one" if hours >= 0 else "has no valid certificate"
+    )
+    message = f"{certificate.meta.name} {state}: {certificate.problem or 'it was not renewed in time'}"
+    advice = f"see {Page.CERTIFICATES}"
+    if certificate.failures:
+        advice = f"the next order is at {utc_text(certificate.renew_unix_ms)}; {advice}"
+        if certificate.limited_until_unix_ms <= now_unix_ms:
+            advice += f", then run `fairway route retry {shlex.quote(certificate.meta.name)}`"
+    return (warning if hours >= 24 else error)("route certificates", message, advice)
+
+
+def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:
+    """Its finding, once the end is near: until then a failed renewal has many more tries."""
+    if certificate.own.problem:
+        return _own_certificate_finding([certificate], now_unix_ms)
+    near = certificate.not_after_unix_ms - now_unix_ms < CERTIFICATE_LEFT_MS_WARN
+    return _certificate_finding(certificate, now_unix_ms) if near else None

@@ -1,0 +1,429 @@
+"""What is wrong with the cluster, from its state and what its hosts say of themselves. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from statistics import median
+
+from daemon.leader.reports.conditions import PATH_KINDS
+from daemon.monitoring.doctor.findings.backup_coverage import coverage_findings
+from daemon.monitoring.doctor.findings.backups import backup_findings
+from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.certificates import certificate_findings
+from daemon.monitoring.doctor.findings.faults import fault_findings
+from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
+from daemon.monitoring.doctor.findings.rehearsal import rehearsal_finding
+from daemon.monitoring.doctor.findings.services import ServiceHealth
+from daemon.monitoring.doctor.findings.zones import zone_findings
+from daemon.node.host.conditions import (
+    BARRING,
+    CPU,
+    FAILING_ROUTES,
+    PROXY,
+    PROXY_MEMORY,
+    REBOOT_NEEDED,
+    SECURITY_UPDATES,
+)
+from daemon.node.host.disk_space import CONDITION as DISK_USE
+from daemon.state.constraint_violations import misplaced
+from daemon.state.tasks import alive, kept
+from daemon.state.tenants import advice_on, name_in_cluster
+from proto import objects_pb2 as objects
+from proto.control_pb2 import RaftStatusReply
+from proto.data_backups_pb2 import BackupTarget
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, ExamineReply, Finding
+from proto.faults_pb2 import PlannerFault
+from proto.http_pb2 import Certificate
+from proto.maintenance_pb2 import Maintenance
+from proto.storage_pb2 import VolumeProblem
+from proto.webhooks_pb2 import Webhook
+from spec.http.service import WEB_PAGE_CONDITION
+from spec.pages import Page
+from spec.volumes.storage import full_name
+from spec.words import in_tenant, names_text, plural
+
+_SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
+CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
+CA_LEFT_MS_WARN = 90 * 86_400_000
+SERVICES_MAX = 20
+DOWN_ADVICE = (
+    "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; only if it is "
+    "lost with its volumes: `fairway node rm --force`"
+)
+KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
+VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
+CLUSTER = "cluster"
+CHECKS = (
+    "quorum",
+    "voters",
+    "zones",
+    "hosts",
+    "versions",
+    "clocks",
+    "certificate authority",
+    "services",
+    "published ports",
+    "cluster addresses",
+    "encryption",
+    "conditions",
+    "webhooks",
+    "route certificates",
+    "regions",
+    "volumes",
+    "backups",
+    "maintenance",
+    "planners",
+)
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A host's own words, and how far its clock is from that of who asked."""
+
+    reply: ExamineReply
+    clock_offset_ms: float = 0.0
+    clock_error_ms: float = 0.0  # the offset may be wrong by so much
+
+
+@dataclass(frozen=True)
+class ClusterFacts:
+    """`answers`: node id -> answer, or why there is none."""
+
+    nodes: Sequence[objects.Node]
+    answers: Mapping[str, Answer | str]
+    raft: RaftStatusReply
+    services: Sequence[objects.Service]
+    tasks: Sequence[objects.Task]
+    now_unix_ms: int
+    ca_left_ms: int | None = None
+    floating_held: Collection[str] = ()  # floating addresses that a host holds
+    spreads_again: bool = False  # a host came back too late for its tasks
+    webhooks: Sequence[Webhook] = ()
+    certificates: Sequence[Certificate] = ()
+    volumes: Sequence[objects.Volume] = ()
+    maintenances: Sequence[Maintenance] = ()
+    backup_targets: Sequence[BackupTarget] = ()
+    faults: Sequence[PlannerFault] = ()
+    rehearsal: bool = False  # what it holds back is no fault
+    lacks_state: bool = False  # the voter that was asked; its own finding says what to do
+
+
+def cluster_findings(facts: ClusterFacts) -> list[Finding]:
+    """All findings, those of hosts included, the worst first, each with `where`."""
+    names = {node.meta.id: node.meta.name for node in facts.nodes}
+    found = [
+        *([rehearsal_finding()] if facts.rehearsal else ()),
+        *_consensus(facts),
+        *zone_findings(facts.nodes, _round_trips_ms(facts)),
+        *_hosts(facts),
+        *_versions(facts, names),
+        *_clocks(facts, names),
+        *islice(_services(facts), SERVICES_MAX),
+        *fault_findings(facts.faults),
+        *_misplaced(facts),
+        *islice(_published(facts), SERVICES_MAX),
+        *_encryption(facts),
+        *_webhooks(facts),
+        *certificate_findings(facts.certificates, facts.now_unix_ms),
+        *_volumes(facts),
+        *backup_findings(facts.backup_targets, facts.now_unix_ms),
+        *coverage_findings(facts.volumes, facts.services, facts.tasks, facts.backup_targets),
+        *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
+    ]
+    for finding in found:
+        finding.where = finding.where or CLUSTER
+    for node_id, answer in facts.answers.items():
+        if isinstance(answer, Answer):
+            for own in answer.reply.findings:
+                finding = Finding()
+                finding.CopyFrom(own)
+                finding.where = names.get(node_id, node_id)
+                found.append(finding)
+    found += _conditions(facts, names)
+    return in_order(found)
+
+
+def in_order(findings: Iterable[Finding]) -> list[Finding]:
+    """The worst first, then by place."""
+    return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
+
+
+def ca_expiry(left_ms: int | None) -> Finding | None:
+    if left_ms is None or left_ms >= CA_LEFT_MS_WARN:
+        return None
+    return warning(
+        "certificate authority",
+        f"the cluster's own certificate expires in {left_ms / 86_400_000:.0f} days; nothing works after that",
+        "replace it with `fairway auth rotate-ca`",
+    )
+
+
+def is_majority_at_risk(voter_count: int, voters_up: int) -> bool:
+    return voter_count > 1 and voters_up <= voter_count // 2 + 1
+
+
+def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
+    make = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}.get(problem.level, note)
+    advice = problem.advice or f"see `fairway volume why {full_name(volume)}`"
+    return make("volumes", problem.message, advice_on(volume, advice))
+
+
+def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
+    answers = (each.reply for each in facts.answers.values() if isinstance(each, Answer))
+    told = {each.volume_id for reply in answers for each in reply.findings if each.level == FINDING_LEVEL_ERROR}
+    for volume in facts.volumes:
+        for each in volume.problems:
+            if each.kind == "full" and volume.full and volume.meta.id in told:
+                continue  # its host has just said so, with figures
+            finding = volume_finding(volume, each)
+            finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
+            yield finding
+
+
+def _webhooks(facts: ClusterFacts) -> list[Finding]:
+    return [
+        warning(
+            "webhooks",
+            f"{_SENT_TO.get(webhook.type, 'messages')} could not be sent to webhook {webhook.meta.name}: "
+            f"{webhook.problem}",
+            f"check that the hosts can reach it, then run `fairway alert test {webhook.meta.name}`",
+        )
+        for webhook in facts.webhooks
+        if webhook.problem and not facts.rehearsal
+    ]
+
+
+def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
+    raft = facts.raft
+    full = [member.name for member in raft.members if member.disk_full]
+    if not raft.quorum:
+        advice = (
+            f"first free space on the disk of {names_text(full, 'hosts')}: `fairway df -v` and `fairway prune` work on "
+            "the host itself without a majority. It then rejoins without a restart. Its containers keep running"
+            if full
+            else "this host has lost the cluster's state: see its finding `consensus`"
+            if facts.lacks_state
+            else "start the voters that are down, or repair their network; `fairway raft status` lists them. "
+            "Containers keep running. Only when a majority is lost for good: `fairway recover`"
+        )
+        yield error("quorum", raft.summary or "no leader", advice)
+    elif is_majority_at_risk(raft.voter_count, raft.voters_up):
+        yield warning("voters", raft.summary, VOTERS_ADVICE)
+    elif raft.voter_count == 1 and len(facts.nodes) > 1:
+        yield warning("voters", raft.summary, "add hosts of role voter until there are three")
+    elif raft.voter_count == 1:
+        yield note("voters", raft.summary, "a cluster of three hosts survives the loss of one")
+    yield from [
+        warning("voters", f"{member.name}: {member.problem}", "see `fairway raft status`")
+        for member in raft.members
+        if member.voter and member.problem and isinstance(facts.answers.get(member.node_id), Answer)
+    ]
+    yield from filter(None, [ca_expiry(facts.ca_left_ms)])
+
+
+def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
+    return {key: each.reply.voter_round_trips_ms for key, each in facts.answers.items() if isinstance(each, Answer)}
+
+
+def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
+    waiting: Counter[str] = Counter()  # tasks by host
+    keeping = Counter(task.node_id for task in facts.tasks if kept(task))
+    for node in facts.nodes:
+        answer = facts.answers.get(node.meta.id)
+        finding: Finding | None = None
+        left_ms = node.awaited_until_unix_ms - facts.now_unix_ms
+        if node.state == objects.NODE_STATE_DOWN and left_ms > 0:
+            waiting = waiting or Counter(task.node_id for task in facts.tasks if alive(task))
+            why = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
+            finding = error(
+                "hosts",
+                f"the host {why}: {waiting[node.meta.id]} of its tasks wait for it, "
+                f"and start elsewhere in {left_ms // 1000 + 1} s",
+                "switch it on; if it is lost, `fairway node rm --force` ends the wait "
+                f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
+            )
+        elif node.state == objects.NODE_STATE_DOWN:
+            silent_s = max(0, facts.now_unix_ms - node.state_since_unix_ms) // 1000
+            count = keeping[node.meta.id]
+            finding = error(
+                "hosts",
+                f"the host has been down for {silent_s} s: {node.state_message or 'not heard of'}; "
+                + (
+                    f"it keeps {plural(count, 'task')}, and any others run elsewhere"
+                    if count
+                    else "its tasks run elsewhere"
+                ),
+                KEPT_ADVICE if count else DOWN_ADVICE,
+            )
+        elif node.state == objects.NODE_STATE_SILENT:
+            finding = error(
+                "hosts",
+                "the host answers, its fairwayd does not: its tasks keep running, and are replaced "
+                "if it does not come back",
+                "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there",
+            )
+        elif isinstance(answer, str):
+            finding = error(
+                "hosts",
+                f"the host {answer}",
+                f"look at its network (`ping {node.address}`), its load and `journalctl -u fairwayd`",
+            )
+        elif node.state == objects.NODE_STATE_UNSPECIFIED:
+            finding = warning(
+                "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
+            )
+        elif held := [each.owner for each in node.cordons if each.holder]:
+            finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway node show` has the details")
+        elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
+            word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
+            finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway node activate` ends that")
+        if finding is not None:
+            finding.where = node.meta.name
+            yield (finding)
+    if facts.spreads_again:
+        yield note(
+            "hosts",
+            "tasks are spread unevenly since a host came back late; they move when the cluster is quiet",
+            "`fairway rebalance` moves them now",
+        )
+
+
+def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
+    versions: dict[str, list[str]] = {}
+    for node in facts.nodes:
+        answer = facts.answers.get(node.meta.id)
+        version = answer.reply.fairway_version if isinstance(answer, Answer) else node.description.fairway_version
+        if version:
+            versions.setdefault(version, []).append(names[node.meta.id])
+    if len(versions) < 2:
+        return []
+    words = "; ".join(f"{version}: {several(sorted(hosts))}" for version, hosts in sorted(versions.items()))
+    return [
+        warning("versions", f"hosts run different versions of Fairway ({words})", f"finish the upgrade: {Page.UPGRADE}")
+    ]
+
+
+def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
+    """Each host's clock beside the median of all: it takes a majority to say who is wrong."""
+    answers = {node_id: each for node_id, each in facts.answers.items() if isinstance(each, Answer)}
+    if len(answers) < 2:
+        return
+    middle = median(answer.clock_offset_ms for answer in answers.values())
+    for node_id, answer in answers.items():
+        skew_ms = answer.clock_offset_ms - middle
+        certain_ms = abs(skew_ms) - answer.clock_error_ms
+        if certain_ms < CLOCK_SKEW_MS_WARN:
+            continue
+        make = error if certain_ms >= CLOCK_SKEW_MS_ERROR else warning
+        direction = "ahead of" if skew_ms > 0 else "behind"
+        finding = make(
+            "clocks",
+            f"the clock is {abs(skew_ms) / 1000:.1f} s {direction} that of the other hosts",
+            "run chrony or systemd-timesyncd there; certificates may be refused when clocks differ by much",
+        )
+        finding.where = names.get(node_id, node_id)
+        yield (finding)
+
+
+def _services(facts: ClusterFacts) -> list[Finding]:
+    """The worst first."""
+    by_service: dict[str, list[objects.Task]] = {}
+    for task in facts.tasks:
+        by_service.setdefault(task.service_id, []).append(task)
+    healths = (ServiceHealth(each, by_service.get(each.meta.id, ()), facts.now_unix_ms) for each in facts.services)
+    return sorted((finding for health in healths for finding in health.findings()), key=lambda each: -each.level)
+
+
+def _misplaced(facts: ClusterFacts) -> list[Finding]:
+    """Tasks that may not be where they are and cannot move."""
+    nodes = {node.meta.id: node for node in facts.nodes}
+    services: dict[tuple[str, str, str], list[objects.Task]] = {}
+    for task, why in misplaced(facts.tasks, nodes):
+        services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", why), []).append(task)
+    return [
+        warning(
+            "services",
+            f"{in_tenant(name, tenant)}: {several(sorted(each.meta.name for each in tasks))} may not run there any "
+            f"more: {why}",
+            "they move when another host fits that has room, unless their data are there; "
+            + advice_on(tasks[0], f"`fairway why {name}`"),
+        )
+        for (tenant, name, why), tasks in sorted(services.items())
+    ][:SERVICES_MAX]
+
+
+def _published(facts: ClusterFacts) -> Iterator[Finding]:
+    """Ports that are published at an address that no host has, floating addresses that nobody holds."""
+    known = {address for node in facts.nodes for address in (*node.description.addresses, node.address)}
+    told = all(node.description.addresses for node in facts.nodes if node.state == objects.NODE_STATE_READY)
+    floating = {address for service in facts.services for address in service.spec.floating_addresses}
+    for service in facts.services:
+        name = name_in_cluster(service)
+        for port in service.spec.ports:
+            lost = port.host_ip and port.host_ip not in known | floating and not port.host_ip.startswith("127.")
+            if told and port.published and lost and port.host_ip != "::1":
+                yield error(
+                    "published ports",
+                    f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
+                    "correct the address in the Compose file, or give it to a host",
+                )
+        for address in service.spec.floating_addresses:
+            if not (service.removing or facts.rehearsal) and address not in facts.floating_held:
+                yield warning(
+                    "floating addresses",
+                    f"no host holds {address}, the floating address of {name}",
+                    "a host must be up, with an interface whose network has this address",
+                )
+
+
+def _encryption(facts: ClusterFacts) -> Iterator[Finding]:
+    """Hosts that cannot encrypt in a cluster that does."""
+    for node in facts.nodes:
+        if node.network.encryption_problem:
+            finding = error(
+                "encryption",
+                f"the host cannot encrypt: {node.network.encryption_problem}; it gets no tasks",
+                "install the kernel's WireGuard, or the package wireguard-go; see `fairway net encryption status`",
+            )
+            finding.where = node.meta.name
+            yield (finding)
+
+
+# Pages of the manual, by the kinds of conditions.
+_PAGES = {
+    "device specification": Page.DEVICES,
+    CPU: Page.OPERATIONS,
+    PROXY: Page.INGRESS,
+    PROXY_MEMORY: Page.INGRESS,
+    WEB_PAGE_CONDITION: Page.WEB,
+    FAILING_ROUTES: Page.INGRESS,
+    REBOOT_NEEDED: Page.MAINTENANCE,
+    SECURITY_UPDATES: Page.MAINTENANCE,
+    DISK_USE: Page.OPERATIONS,
+    **dict.fromkeys(BARRING, Page.OPERATIONS),
+}
+
+
+def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
+    """What hosts reported to the cluster, of those that did not just say it themselves."""
+    down = {node.meta.id for node in facts.nodes if node.state == objects.NODE_STATE_DOWN}
+    for node in facts.nodes:
+        answer = facts.answers.get(node.meta.id)
+        for condition in node.conditions:
+            stale = node.meta.id in down or (condition.kind in PATH_KINDS and condition.node_id in down)
+            if stale or (condition.kind in PATH_KINDS and isinstance(answer, Answer)):
+                continue  # a host that answers says itself which paths fail now
+            seconds = max(0, facts.now_unix_ms - condition.since_unix_ms) // 1000
+            make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES) else warning
+            finding = make(
+                "conditions",
+                f"{condition.kind}: {condition.message} (since {seconds} s)",
+                f"`fairway net trace {node.meta.name} {names.get(condition.node_id, 'HOST')}`"
+                if condition.node_id
+                else f"see {_PAGES.get(condition.kind, Page.TROUBLESHOOTING)}",
+            )
+            finding.where = node.meta.name
+            yield (finding)

@@ -1,0 +1,32 @@
+"""Tenants that come near their limit of disk space outside sized volumes, or have none. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.monitoring.doctor.findings.builders import warning
+from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from daemon.state.disk_use import written_bytes, written_bytes_max
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from spec.tenants import FIRST_WRITTEN_BYTES
+from spec.words import bytes_text
+
+NEAR_SHARE = 0.8
+
+
+def disk_quota_findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
+    for finding in _findings(tenants):
+        finding.where = CLUSTER
+        yield finding
+
+
+def _findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
+    for tenant in tenants:
+        name, used, limit = tenant.meta.name, written_bytes(tenant), written_bytes_max(tenant)
+        has = f"tenant {name} keeps {bytes_text(used)} outside sized volumes"
+        if limit is None and used > FIRST_WRITTEN_BYTES:
+            yield warning("disk", f"{has}, and has no limit", f"set one: `fairway quota set {name} --written SIZE`")
+        elif limit is not None and used > NEAR_SHARE * limit:
+            message = f"{has}; beyond {bytes_text(limit)}, its tasks that keep growing are stopped"
+            yield warning("disk", message, f"delete data, or raise the quota: `fairway quota show {name}`")

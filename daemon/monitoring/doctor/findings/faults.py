@@ -1,0 +1,24 @@
+"""Findings about objects that a planner cannot handle. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.monitoring.doctor.findings.builders import error, warning
+from proto.doctor_pb2 import Finding
+from proto.faults_pb2 import PlannerFault
+from proto.rules.faults import fault_advice, fault_message
+
+CHECK = "planners"
+FINDINGS_MAX = 20
+
+
+def fault_finding(fault: PlannerFault) -> Finding:
+    return (error if fault.blocking else warning)(CHECK, fault_message(fault), fault_advice(fault))
+
+
+def fault_findings(faults: Iterable[PlannerFault]) -> Iterator[Finding]:
+    ranked = sorted(faults, key=lambda each: (not each.blocking, each.subject, each.meta.id))
+    yield from map(fault_finding, ranked[:FINDINGS_MAX])
+    if more := len(ranked[FINDINGS_MAX:]):
+        yield warning(CHECK, f"{more} more objects cannot be planned", "`fairway ps --all-tenants` lists them")

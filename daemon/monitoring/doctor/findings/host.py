@@ -1,0 +1,358 @@
+"""What is wrong with one host, from what was seen of it. Pure: thresholds and words, no looking."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from daemon.agent.usage.samples import VolumeSample
+from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.node.host.facts import Disk
+from daemon.node.host.other_programs import Neighbours
+from net.differences import DEVICE, DNS, Difference
+from proto.doctor_pb2 import Finding
+from proto.nodes_pb2 import Overload
+from spec.overload import overload_texts
+from spec.words import advice_in, bytes_text, duration_text, in_tenant
+
+DISK_FREE_FRACTION_WARN, DISK_FREE_FRACTION_ERROR = 0.10, 0.03
+INODES_FREE_FRACTION_WARN, INODES_FREE_FRACTION_ERROR = 0.10, 0.03
+MEMORY_FREE_FRACTION_WARN, MEMORY_FREE_FRACTION_ERROR = 0.08, 0.03
+TABLE_USED_FRACTION_WARN, TABLE_USED_FRACTION_ERROR = 0.80, 0.95
+CERTIFICATE_LEFT_MS_WARN, CERTIFICATE_LEFT_MS_ERROR = 14 * 86_400_000, 2 * 86_400_000
+RECENT_DRIFT_S = 600.0
+LOOP_FAILING_S_MIN = 3.0  # a round may fail while another host takes over
+DRIFT_KEPT = 50  # the newest, of all (net/model.py)
+
+# Everything that a host looks at, in the order in which it is said.
+CHECKS = (
+    "containerd",
+    "kernel features",
+    "certificate",
+    "disk",
+    "inodes",
+    "memory",
+    "file descriptors",
+    "conntrack table",
+    "clock",
+    "forwarding",
+    "address",
+    "network",
+    "data plane",
+    "paths",
+    "DNS",
+    "upstream DNS",
+    "packet filters",
+    "published ports",
+    "address pools",
+    "saved firewall",
+    "other programs",
+    "consensus",
+    "leader",
+)
+
+# Of them, those that do not need a cluster.
+MACHINE_CHECKS = (
+    "containerd",
+    "kernel features",
+    "disk",
+    "inodes",
+    "memory",
+    "file descriptors",
+    "conntrack table",
+    "clock",
+    "packet filters",
+    "ports",
+    "address pools",
+    "saved firewall",
+    "other programs",
+)
+
+
+@dataclass(frozen=True)
+class HostFacts:
+    """What was seen of a host; what could not be seen has its default, which is no finding."""
+
+    containerd_error: str = ""
+    missing_features: Sequence[str] = ()
+    certificate_left_ms: int | None = None
+    renewal_problem: str = ""
+    disks: Sequence[Disk] = ()
+    volumes: Sequence[VolumeSample] = ()
+    memory_available_bytes: int = 0
+    memory_bytes: int = 0
+    own_descriptors: int = 0
+    own_descriptors_max: int = 0
+    descriptors: int = 0
+    descriptors_max: int = 0
+    connections: int = 0
+    connections_max: int = 0
+    clock_unsynchronised: bool = False
+    restic_missing: bool = False
+    forwarding: bool = True
+    address: str = ""
+    address_conflict: str = ""  # MAC of who else has this host's address
+    address_missing: bool = False  # no interface has it
+    network_error: str = ""
+    drift: Sequence[tuple[float, str]] = ()  # (seconds ago, words), newest last
+    path_problems: Sequence[str] = ()
+    names_answered: bool = True
+    upstreams: Sequence[str] = ()
+    upstreams_silent: Sequence[str] = ()
+    other_filters: Sequence[str] = ()
+    filters_in_the_way: Sequence[str] = ()  # chains that drop what the cluster sends
+    ports_taken: Sequence[str] = ()  # published ones that a program of the host has, with its name
+    neighbours: Neighbours = field(default_factory=Neighbours)
+    raft_error: str = ""
+    raft_disk_full: bool = False
+    raft_advice: str = ""  # where it lacks the cluster's state
+    set_aside: Sequence[str] = ()  # paths of damaged files that were replaced
+    may_go: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
+    backup_problem: str = ""
+    loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
+    overload: Overload | None = None  # of the leader
+    side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same of this host
+    member: bool = True
+
+
+def host_findings(facts: HostFacts) -> list[Finding]:
+    """Without `where`, which who asked fills in."""
+    return [
+        *_runtime(facts),
+        *_resources(facts),
+        *(finding for volume in facts.volumes for finding in volume_findings(volume)),
+        *_network(facts),
+        *neighbour_findings(facts.neighbours, facts.filters_in_the_way, member=facts.member),
+        *(_names(facts) if facts.member else ()),
+        *_consensus(facts),
+    ]
+
+
+def drift_in_words(words: Sequence[str]) -> list[str]:
+    """Each difference once, with how often: devices first, for what leads through them goes with them."""
+    counts = Counter(words)
+    devices = {each for each in words if isinstance(each, Difference) and each.kind == DEVICE}
+    ranked = sorted(counts, key=lambda each: (each not in devices, -counts[each]))
+    return [f"{each} ({counts[each]} times)" if counts[each] > 1 else each for each in ranked]
+
+
+def _runtime(facts: HostFacts) -> Iterator[Finding]:
+    if facts.containerd_error:
+        yield error(
+            "containerd",
+            f"containerd does not answer: {facts.containerd_error}",
+            "look at `systemctl status containerd` and its log; running containers are not affected",
+        )
+    if facts.restic_missing:
+        yield note(
+            "other programs", "restic is not installed, so no backup of data works here", "apt-get install restic"
+        )
+    if facts.missing_features:
+        yield error(
+            "kernel features",
+            f"this host lacks {several(facts.missing_features)}; it gets no tasks",
+            "load the module or install a kernel that has it, then `fairway doctor` again",
+        )
+    left = facts.certificate_left_ms
+    if left is not None and (
+        (left < CERTIFICATE_LEFT_MS_WARN and facts.renewal_problem) or left < CERTIFICATE_LEFT_MS_ERROR
+    ):
+        make = error if left < CERTIFICATE_LEFT_MS_ERROR else warning
+        when = f"expires in {left / 3_600_000:.0f} hours" if left > 0 else "has expired"
+        why = f": {facts.renewal_problem}" if facts.renewal_problem else ""
+        yield make(
+            "certificate",
+            f"this host's certificate {when} and was not renewed{why}",
+            "let the host reach the leader (its clock must be right); it renews by itself, or let it join again",
+        )
+
+
+def _resources(facts: HostFacts) -> Iterator[Finding]:
+    for disk in facts.disks:
+        free = disk.free_bytes / disk.size_bytes if disk.size_bytes else 1.0
+        if free < DISK_FREE_FRACTION_WARN:
+            make = error if free < DISK_FREE_FRACTION_ERROR else warning
+            yield make(
+                "disk",
+                f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
+                facts.may_go.get(disk.device)
+                or "remove images and volumes that nobody needs (`fairway df -v`), or give it a larger disk",
+            )
+        inodes = disk.free_inodes / disk.inodes if disk.inodes else 1.0
+        if inodes < INODES_FREE_FRACTION_WARN:
+            make = error if inodes < INODES_FREE_FRACTION_ERROR else warning
+            yield make(
+                "inodes",
+                f"{disk.path} ({disk.what}) has {inodes:.1%} of its inodes free",
+                "find the folder with very many small files (`du --inodes -x`) and remove what nobody needs",
+            )
+    if facts.memory_bytes:
+        free = facts.memory_available_bytes / facts.memory_bytes
+        if free < MEMORY_FREE_FRACTION_WARN:
+            make = error if free < MEMORY_FREE_FRACTION_ERROR else warning
+            yield make(
+                "memory",
+                f"{free:.1%} of the memory is available ({facts.memory_available_bytes >> 20} MiB)",
+                "give tasks memory limits and reservations, move some away, or add memory",
+            )
+    yield from _table(
+        "file descriptors",
+        "fairwayd's file descriptors",
+        facts.own_descriptors,
+        facts.own_descriptors_max,
+        "raise LimitNOFILE of fairwayd's systemd unit, and report it: it should not need so many",
+    )
+    yield from _table(
+        "file descriptors",
+        "the system's file descriptors",
+        facts.descriptors,
+        facts.descriptors_max,
+        "raise fs.file-max with sysctl, or find the program that leaks them (`lsof | wc -l`)",
+    )
+    yield from _table(
+        "conntrack table",
+        "entries of the kernel's connection table",
+        facts.connections,
+        facts.connections_max,
+        "raise net.netfilter.nf_conntrack_max with sysctl; when the table is full, new connections are dropped",
+    )
+
+
+def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
+    """Of one with a file system of its own."""
+    name = f"{volume.app}/{volume.name}".removeprefix("/")
+    advice = advice_in(volume.tenant, f"delete files or snapshots, or enlarge it: `fairway volume grow {name} SIZE`")
+    for free, whole, what in (
+        (volume.size_bytes - volume.used_bytes, volume.size_bytes, bytes_text(volume.size_bytes)),
+        (volume.free_inodes, volume.inodes, "inodes"),
+    ):
+        if whole and free / whole < DISK_FREE_FRACTION_WARN:
+            make = error if free / whole < DISK_FREE_FRACTION_ERROR else warning
+            message = f"volume {in_tenant(name, volume.tenant)} has {free / whole:.1%} of its {what} free"
+            finding = make("disk", message, advice)
+            finding.volume_id = volume.volume_id
+            yield finding
+
+
+def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Finding]:
+    if limit <= 0 or used < TABLE_USED_FRACTION_WARN * limit:
+        return []
+    make = error if used >= TABLE_USED_FRACTION_ERROR * limit else warning
+    return [make(check, f"{used} of {limit} {what} are used", advice)]
+
+
+def _network(facts: HostFacts) -> Iterator[Finding]:
+    if facts.clock_unsynchronised:
+        yield note(
+            "clock",
+            "the kernel says that the clock is not synchronised",
+            "run chrony or systemd-timesyncd; certificates and logs need clocks that agree",
+        )
+    if not facts.forwarding and facts.member:
+        yield error(
+            "forwarding",
+            "IPv4 forwarding is off (net.ipv4.ip_forward=0): packets of tasks are not forwarded",
+            "fairwayd turns it on again within seconds; find what turns it off (a sysctl file, another program)",
+        )
+    if facts.address_missing:
+        yield error(
+            "address",
+            f"no interface of this host has its address {facts.address}",
+            "give the address back to the interface, or set advertise_address and restart fairwayd",
+        )
+    if facts.address_conflict:
+        yield error(
+            "address",
+            f"another machine ({facts.address_conflict}) has this host's address {facts.address} too",
+            "give one of the two another address",
+        )
+    if facts.network_error:
+        yield error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically")
+    if facts.drift and all(isinstance(words, Difference) and words.kind == DNS for _, words in facts.drift):
+        yield warning(
+            "data plane",
+            f"this host's name server did not answer in time, last {facts.drift[-1][0]:.0f} s ago",
+            "check whether the host is short of CPU or memory: fairway node ls -o wide",
+        )
+    elif facts.drift:
+        count = f"{'at least ' if len(facts.drift) >= DRIFT_KEPT else ''}{len(facts.drift)}"
+        yield warning(
+            "data plane",
+            f"{count} differences between kernel and desired network were repaired within the last "
+            f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
+            f"{several(drift_in_words([words for _, words in facts.drift]))}",
+            "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
+        )
+    for problem in facts.path_problems:
+        yield error("paths", problem, "`fairway net trace THIS-HOST OTHER-HOST` says which hop fails")
+    if facts.filters_in_the_way and facts.member:
+        yield error(
+            "packet filters",
+            f"another program's firewall drops packets of tasks and hosts: {several(facts.filters_in_the_way)}",
+            "fairwayd could not add its rules there: accept there what comes in or goes out by the interfaces fwt* "
+            "and fwx0; the daemon's log says why",
+        )
+    if facts.ports_taken:
+        yield warning(
+            "published ports",
+            f"programs of this host listen on published ports and keep them: {several(facts.ports_taken)}",
+            "stop the program, or publish another port; other hosts still lead to the service",
+        )
+    if facts.other_filters:
+        yield note(
+            "packet filters",
+            f"packet filters of other programs may drop packets: {several(facts.other_filters)}",
+        )
+
+
+def _names(facts: HostFacts) -> Iterator[Finding]:
+    if not facts.names_answered:
+        yield error(
+            "DNS",
+            "this host's name server does not answer: tasks here ask other hosts' after a time-out",
+            "look for packet filters that drop UDP port 7453, where questions are led to; else restart fairwayd",
+        )
+    if facts.upstreams_silent:
+        all_silent = len(facts.upstreams_silent) == len(facts.upstreams)
+        make = error if all_silent else warning
+        yield make(
+            "upstream DNS",
+            f"the upstream name server{'s' if len(facts.upstreams_silent) > 1 else ''} "
+            f"{', '.join(facts.upstreams_silent)} {'do' if len(facts.upstreams_silent) > 1 else 'does'} not answer"
+            + ("; names from outside the cluster do not resolve here" if all_silent else ""),
+            "correct /etc/resolv.conf of this host, or set dns_upstreams in fairwayd.toml",
+        )
+    elif not facts.upstreams:
+        yield note("upstream DNS", "there is no upstream name server: only names of the cluster resolve here")
+
+
+def _consensus(facts: HostFacts) -> Iterator[Finding]:
+    if facts.raft_error:
+        yield error(
+            "consensus",
+            f"this host takes no part in the cluster's decisions: {facts.raft_error}",
+            "its containers keep running; free space on its disk, and it takes part again"
+            if facts.raft_disk_full
+            else f"its containers keep running; {facts.raft_advice or 'fix the problem and restart fairwayd'}",
+        )
+    if facts.set_aside:
+        yield note(
+            "consensus",
+            f"damaged files were replaced, and are kept: {several(list(facts.set_aside))}",
+            "check the disk. They hold keys and settings: delete them when they are no longer needed",
+        )
+    if facts.backup_problem:
+        yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
+    for problem, advice in overload_texts(facts.overload or Overload()):
+        yield warning("leader", problem, advice)
+    for check, whose, loops in (("leader", "leader", facts.loops_failing), ("loops", "host", facts.side_loops_failing)):
+        for name, seconds, last in loops:
+            if seconds >= LOOP_FAILING_S_MIN:
+                since = duration_text(int(seconds) * 1000)
+                yield error(
+                    check,
+                    f'the {whose}\'s loop "{name}" has been failing for {since}: {last}',
+                    "the others go on; `journalctl -u fairwayd` on this host has more",
+                )

@@ -1,0 +1,105 @@
+"""What is wrong between Fairway and the rest of a host. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.node.host.other_programs import Neighbours
+from daemon.node.identity.network_settings import VXLAN_PORT
+from net.neighbours.programs import Program
+from proto.doctor_pb2 import Finding
+
+_VPN_ADVICE = (
+    "for a cluster over this VPN, give the host's address in it to `fairway init --address` or `join --advertise`"
+)
+# What a program means for Fairway, and what to consider before `init` or `join`.
+_PROGRAMS = {
+    Program.DOCKER: (
+        "Docker is on this host ({}); its containers keep running",
+        "to move its apps to Fairway: `fairway import compose` or `fairway import swarm`",
+    ),
+    Program.KUBERNETES: (
+        "Kubernetes runs on this host ({}); Fairway cannot see its service range, node ports or reservations",
+        "keep `fairway init --address-pool` and `--vip-pool` outside its service range, and publish none of its ports",
+    ),
+    Program.NAME_SERVER: ("another name server has port 53 ({}) and keeps it; tasks ask Fairway's own", ""),
+    Program.TAILSCALE: ("Tailscale is on this host ({})", _VPN_ADVICE),
+    Program.WIREGUARD: ("another program uses WireGuard on this host ({})", _VPN_ADVICE),
+}
+
+
+def _without_our_table(path: str) -> str:
+    return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
+
+
+def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
+    """`firewalls`: chains of others that drop what the cluster sends."""
+    yield from _programs(seen, member=member)
+    if seen.ports_taken:
+        yield error(
+            "ports",
+            f"other programs have ports that fairwayd needs: {several(seen.ports_taken)}",
+            "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
+        )
+    if seen.metrics_port_taken:
+        yield warning(
+            "metrics port",
+            f"another program has the port for metrics, so none are served: {several(seen.metrics_port_taken)}",
+            "stop it, or set `port` in [metrics] of /etc/fairway/fairwayd.toml to another, or to 0 for none",
+        )
+    for path in seen.saved_firewalls:
+        yield error(
+            "saved firewall",
+            f"{path} was saved with the table of an older Fairway, which nft cannot load: after a restart this host "
+            "has no firewall",
+            f"{_without_our_table(path)}   (fairwayd makes its table by itself)",
+        )
+    for path in seen.stale_firewalls:
+        yield warning(
+            "saved firewall",
+            f"{path} holds the table of a cluster that this host is not in: after a restart, ports published there "
+            "do not reach this host's programs",
+            _without_our_table(path),
+        )
+    if member:
+        for each in seen.networks_hidden:
+            yield error(
+                "address pools",
+                f"this host does not reach {each}, a pool of the cluster",
+                "give that network other addresses",
+            )
+        for each in seen.networks_partly_hidden:
+            yield note("address pools", f"a pool of the cluster hides a part of {each}")
+    elif meeting := [*seen.networks_hidden, *seen.networks_partly_hidden]:
+        yield note(
+            "address pools",
+            f"the default address pools meet networks of this host: {several(meeting)}",
+            "`fairway init` takes others by itself; a cluster that has these pools is not for this host",
+        )
+    if seen.locked_firewalls:
+        yield error(
+            "packet filters",
+            f"a firewall drops packets of tasks and lets nobody add rules: table {several(seen.locked_firewalls)}",
+            "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
+        )
+    if firewalls and not member:
+        yield note(
+            "packet filters",
+            f"another program's firewall drops what it does not know: {several(firewalls)}",
+            "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join, "
+            "and 5353/udp if they use `lan`",
+        )
+
+
+def _programs(seen: Neighbours, *, member: bool) -> Iterator[Finding]:
+    for program, names in seen.programs.items():
+        message, advice = _PROGRAMS[program]
+        yield note("other programs", message.format(several(names)), "" if member else advice)
+    if seen.overlay_port_owner:
+        yield warning(
+            "ports",
+            f"{seen.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
+            "only plain VXLAN devices, such as Docker Swarm's, can share it",
+            "if it is something else, the cluster needs another port: `fairway init --vxlan-port 4790`",
+        )

@@ -1,0 +1,35 @@
+"""What doctor says about other regions. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.monitoring.doctor.findings.builders import warning
+from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from proto.doctor_pb2 import Finding
+from proto.regions_pb2 import Region
+
+_CHECK = "regions"
+
+
+def region_findings(regions: Iterable[Region]) -> Iterator[Finding]:
+    for finding in filter(None, map(region_finding, regions)):
+        finding.where = CLUSTER
+        yield finding
+
+
+def region_finding(region: Region) -> Finding | None:
+    name, why = region.meta.name, f": {region.problem}" * bool(region.problem)
+    if region.state == Region.STATE_SILENT:
+        advice = (
+            f"run `fairway doctor` in {name}, and see that its API port and join port are open to this region's "
+            f"voters; if it has moved, run `fairway region update {name} --address HOST`"
+        )
+        return warning(_CHECK, f"region {name} does not answer{why}", advice)
+    if region.state == Region.STATE_REFUSING:
+        advice = f"run `fairway region rm {name}`, or pair them again"
+        return warning(_CHECK, f"region {name} no longer accepts this one", advice)
+    if region.state == Region.STATE_PAIRING and region.problem:
+        advice = f"it is tried again until `fairway region rm {name}`"
+        return warning(_CHECK, f"region {name} has not confirmed the pairing{why}", advice)
+    return None

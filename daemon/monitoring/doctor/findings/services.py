@@ -1,0 +1,186 @@
+"""What is wrong with one service, for `doctor` and for alerts. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from daemon.monitoring.doctor.findings.builders import error, several, warning
+from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
+from daemon.state.services import is_job, serving_wanted
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import WINDOW_MS_DEFAULT, age_key, alive, ended, ending, ran_for_ms, succeeded, wanted
+from daemon.state.tenants import advice_on, name_in_cluster, tenant_of
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from spec.words import duration_text, plural
+
+RECENT_MS = 600_000  # for how long a crash counts
+CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
+ROLLOUT_STILL_MS_MAX = 900_000
+OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
+
+
+@dataclass(frozen=True)
+class Trouble:
+    """`task`: the one to look at."""
+
+    message: str
+    advice: str
+    task: objects.Task | None = None
+
+
+class ServiceHealth:
+    """Of a service with all its stored tasks."""
+
+    def __init__(self, service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> None:
+        self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
+        self.name = f"{service.app}/{service.meta.name}"
+        self.wanted = serving_wanted(service, tasks)
+        self.ready = sum(wanted(task) and task.status.ready for task in tasks)
+        self.unready = [task for task in tasks if wanted(task) and not task.status.ready]
+
+    @property
+    def is_down(self) -> bool:
+        return self.ready == 0 < self.wanted
+
+    @cached_property
+    def crashes(self) -> list[objects.Task]:
+        """Recent ones, oldest first; not those of versions that have been replaced, or of slots that were given up."""
+        kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
+        recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + RECENT_MS)
+        return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
+
+    def findings(self) -> Iterator[Finding]:
+        name = name_in_cluster(self.service)
+        if (stopped := self.disk_stop()) is not None:
+            yield (error if self.is_down else warning)("disk", stopped.message, stopped.advice)
+            if all(map(is_disk_stopped, self.unready)):
+                return
+        if (failed := self.failed_run()) is not None:
+            yield warning("services", f"job {name}: {failed.message}", failed.advice)
+        if (short := self.shortfall()) is not None:
+            yield (error if self.is_down else warning)("services", f"{name}: {short.message}", short.advice)
+        for trouble in filter(None, (self.oom_kill() or self.restart_loop(), self.stuck_rollout())):
+            yield warning("services", f"{name}: {trouble.message}", trouble.advice)
+
+    def shortfall(self) -> Trouble | None:
+        if self.ready >= self.wanted:
+            return None
+        why = several(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
+        slots = {task.slot for task in self.unready}
+        ran = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
+        return self._trouble(
+            f"{self.ready} of {self.wanted} tasks are ready ({why})",
+            "`fairway ps {name}` and `fairway logs {name}` say more",
+            self.crashes[-1] if self.crashes else max(ran or self.unready, key=age_key, default=None),
+        )
+
+    def restart_loop(self) -> Trouble | None:
+        if is_job(self.service.spec):
+            return None
+        counts: dict[int, int] = {}
+        for task in self.crashes:
+            counts[task.slot] = counts.get(task.slot, 0) + 1
+        for task in filter(alive, self.unready):  # its waits may have grown so long that few crashes are recent
+            if task.slot in counts:
+                counts[task.slot] = max(counts[task.slot], task.attempt)
+        looping = [task for task in self.crashes if counts[task.slot] >= CRASHES_MIN]
+        if not looping:
+            return None
+        last, others = looping[-1], len({task.slot for task in looping}) - 1
+        who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
+        return self._trouble(
+            f"{who} failing: {ending(last)}", "`fairway ps -a {name}` and `fairway logs {name}` say more", last
+        )
+
+    def oom_kill(self) -> Trouble | None:
+        last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)
+        if last is None:
+            return None
+        return self._trouble(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
+
+    def disk_stop(self, replaced_ms_max: int = 0) -> Trouble | None:
+        """Of tasks that were stopped for what they wrote and wait for an operator, or were replaced only lately."""
+        stopped = [
+            task
+            for task in filter(is_disk_stopped, self.tasks)
+            if wanted(task) or self.now_unix_ms < _end_unix_ms(task) + replaced_ms_max
+        ]
+        if not stopped:
+            return None
+        task, others = min(stopped, key=_end_unix_ms), len(stopped) - 1
+        stop, more = task.status.disk_stop, f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
+        message = f"task {task.app}/{task.meta.name} of tenant {tenant_of(task)} {stop_reason(stop)}"
+        return Trouble(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
+
+    def failed_run(self) -> Trouble | None:
+        runs = self.service.runs
+        if not (is_job(self.service.spec) and runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED):
+            return None
+        failed = (task for task in self.tasks if task.run == runs[-1].number and not succeeded(task))
+        return self._trouble(
+            f"its last run, {runs[-1].number}, has failed ({runs[-1].message})",
+            "`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again",
+            max(failed, key=age_key, default=None),
+        )
+
+    def stuck_rollout(self) -> Trouble | None:
+        """Not one that waits for an operator, or for a time that its file gives."""
+        service, rollout = self.service, self.service.rollout
+        if rollout.generation != service.generation or service.removing:
+            return None
+        new = [task for task in self.tasks if task.generation == service.generation]
+        unready = (each for each in new if not each.status.ready)
+        task = max(unready, key=lambda each: (ended(each), age_key(each)), default=None)
+        advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
+        if rollout.state == objects.Rollout.STATE_FAILED:
+            return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task)
+        if rollout.state != objects.Rollout.STATE_GOING or (rollout.settled_unix_ms and not rollout.message):
+            return None
+        moved_unix_ms = max(
+            rollout.started_unix_ms, 0, *(each.meta.created_unix_ms for each in new if not each.attempt)
+        )
+        limit_ms = ROLLOUT_STILL_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
+        if self.now_unix_ms - moved_unix_ms < limit_ms:
+            return None
+        why = rollout.message or several(sorted(set(map(_why_unready, self.unready))))
+        words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
+        return self._trouble(words.removesuffix(": "), advice, task)
+
+    def _trouble(self, message: str, advice: str, task: objects.Task | None) -> Trouble:
+        return Trouble(message, advice_on(self.service, advice.format(name=self.name)), task)
+
+
+def start_period_ms(spec: objects.ServiceSpec) -> int:
+    """What its file allows a task for starting."""
+    return spec.container.healthcheck.start_period_ms
+
+
+def _crashed(task: objects.Task) -> bool:
+    """It ended by itself, and not well. A worker that exits with 0 after some work has not crashed."""
+    status = task.status
+    if not ended(task) or status.state == objects.TASK_STATE_LOST or task.interrupted:
+        return False
+    if status.end_unseen or status.fenced_volume_id or is_disk_stopped(task):
+        return False
+    spec = spec_of(task)
+    restarts = spec.restart.condition == objects.RestartPolicy.CONDITION_ANY and not is_job(spec)
+    return not succeeded(task) or (restarts and ran_for_ms(task) < (spec.restart.window_ms or WINDOW_MS_DEFAULT))
+
+
+def _end_unix_ms(task: objects.Task) -> int:
+    """Its host's clock may be ahead of the leader's, which wrote it."""
+    return min(task.status.finished_unix_ms or task.meta.updated_unix_ms, task.meta.updated_unix_ms)
+
+
+def _why_unready(task: objects.Task) -> str:
+    reason = task.status.message
+    if is_disk_stopped(task):
+        return "it was stopped for what it wrote to the disk"
+    if task.status.health == objects.HEALTH_UNHEALTHY:
+        return f"its health check fails{': ' + reason if reason else ''}"
+    if task.status.state == objects.TASK_STATE_RUNNING and not reason:
+        return "it runs and is not ready: nothing listens on a port that the service declares"
+    return reason or objects.TaskState.Name(task.status.state)[11:].lower()

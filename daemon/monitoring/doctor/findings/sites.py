@@ -1,0 +1,108 @@
+"""The paths between the sites of a stretched cluster, in words, and what is wrong with them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, path_between, public_place, read_public_place, zone_of
+from spec.words import names_text
+
+CHECK = "sites"
+
+
+@dataclass(frozen=True)
+class SiteFacts:
+    """Of one host."""
+
+    own: objects.Node
+    nodes: Collection[objects.Node]
+    relay: objects.Node | None
+    mtu_bytes: Mapping[str, int]  # of the overlay, by node id; 0: not known yet
+    problem: str = ""  # of its tunnel
+    connected: bool = True  # with the leader
+    listen_addresses: Mapping[str, str] = field(default_factory=dict)  # by section of fairwayd.toml
+
+
+def path_words(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
+    """How `here` reaches `there`."""
+    match path_between(here, there, True):
+        case Path.DIRECT:
+            return f"directly at {there.address}, in the same zone"
+        case Path.PUBLIC:
+            return f"through WireGuard to its public address {public_place(there)}"
+        case Path.DIALLED_IN:
+            return f"through the WireGuard tunnel kept open to {public_place(here)}"
+        case Path.RELAYED:
+            return f"through WireGuard, relayed by {relay.meta.name if relay is not None else 'no host'}"
+
+
+def path_advice(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
+    """Where the tunnel between two hosts of different zones carries nothing."""
+    dialled = [node for node in (there, here) if node.public_address] or [node for node in (relay,) if node is not None]
+    if not dialled:
+        return "give a host a public address: `fairway node public-address`"
+    places = " and ".join(f"{node.public_port or SITE_PORT} to {node.public_address}" for node in dialled)
+    return f"allow UDP port {places} in firewalls and security groups, and run `fairway check` on both hosts"
+
+
+def site_findings(facts: SiteFacts) -> Iterator[Finding]:
+    own = facts.own
+    if facts.problem:
+        advice = "fix the reported problem; fairwayd retries automatically"
+        yield error(CHECK, f"this host reaches no other site: {facts.problem}", advice)
+    for section, address in facts.listen_addresses.items():
+        if address not in ("::", "0.0.0.0"):  # noqa: S104 - compared, not bound
+            advice = f"remove listen_address from [{section}] in fairwayd.toml, and close the port in the firewall"
+            yield error(CHECK, f"[{section}] listens only on {address}, which other sites do not reach", advice)
+    far = sorted((node for node in facts.nodes if path_between(own, node, True) is not Path.DIRECT), key=_voters_first)
+    if not facts.connected and not facts.problem and far and far[0].voter:
+        words = f"no leader answers; {far[0].meta.name} is reached {path_words(own, far[0], facts.relay)}"
+        yield warning(CHECK, words, path_advice(own, far[0], facts.relay))
+    kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
+    if paths := [_kind_words(facts, nodes) for nodes in kinds if nodes]:
+        yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {several(paths)}")
+
+
+def _voters_first(node: objects.Node) -> tuple[bool, str]:
+    return not node.voter, node.meta.name
+
+
+def _kind_words(facts: SiteFacts, nodes: list[objects.Node]) -> str:
+    """Of hosts that are reached in the same way."""
+    how = path_words(facts.own, nodes[0], facts.relay)
+    if len(nodes) > 1 and nodes[0].public_address:
+        how = "through WireGuard to their public addresses"
+    sizes = sorted({size for node in nodes if (size := facts.mtu_bytes.get(node.meta.id))})
+    mtu = f", MTU {sizes[0]}" + (f" to {sizes[-1]}" if len(sizes) > 1 else "") if sizes else ""
+    return f"{names_text(sorted(node.meta.name for node in nodes), 'hosts')} {how}{mtu}"
+
+
+def configured_findings(configured: str, own: objects.Node | None) -> Iterator[Finding]:
+    """`configured`: `public_address` of fairwayd.toml, which counts only when the host enters its cluster."""
+    if own is None or configured in ("", AUTOMATIC):
+        return
+    if read_public_place(configured) != (own.public_address, own.public_port):
+        yield warning(
+            CHECK,
+            f"fairwayd.toml has the public address {configured}, the cluster has {public_place(own) or 'none'}",
+            f"correct the file, or run `fairway node public-address {own.meta.name} {configured}`",
+        )
+
+
+def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
+    """Of a stretched cluster."""
+    up = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
+    if len(up) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
+        return []
+    advice = "add a host with a public address, or give one to a host: `fairway node public-address`"
+    if up:
+        found = note(CHECK, f"{up[0].meta.name} relays between sites, and no other host could take its place", advice)
+    else:
+        found = error(CHECK, "no host with a public address is up: sites without one cannot reach each other", advice)
+    found.where = CLUSTER
+    return [found]

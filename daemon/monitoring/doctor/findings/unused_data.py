@@ -1,0 +1,31 @@
+"""Data on hosts that belong to no volume, or were set aside. Those that a volume can adopt are its problem. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.monitoring.doctor.findings.builders import several, shown_note
+from daemon.state import unused_data
+from proto.doctor_pb2 import Finding
+from proto.objects_pb2 import Volume
+from raft.store import Store
+from spec.volumes.storage import full_name
+
+
+def unused_findings(store: Store) -> Iterator[Finding]:
+    for volume_id, found in unused_data.set_aside(store).items():
+        volume = store.get(Volume, volume_id)
+        yield shown_note("volumes", *unused_data.set_aside_words(full_name(volume) if volume else volume_id, found))
+    folders: dict[str, list[str]] = {}
+    for node, data in unused_data.all_unused(store):
+        if unused_data.meant_for(store, data) is None:
+            name = f"{data.app}/{data.name}".lstrip("/") or "an unknown volume"
+            folders.setdefault(node.meta.name, []).append(f"{name} in {data.path}")
+    for host, names in folders.items():
+        finding = shown_note(
+            "volumes",
+            f"data of volumes that the cluster does not have lie unused: {several(names)}",
+            f"to use them, deploy their app, and run `fairway volume adopt APP/VOLUME {host}`",
+        )
+        finding.where = host
+        yield finding

@@ -1,0 +1,187 @@
+"""One host about itself: looks, judges (findings/host.py) and answers within a second or two."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import trio
+
+from daemon.leader.leadership import Leadership
+from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
+from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings
+from daemon.monitoring.doctor.host_context import Subject
+from daemon.node.host.description import fairway_version
+from daemon.node.host.listeners import THE_KERNEL
+from daemon.node.host.state_advice import consensus_problem, state_advice
+from daemon.node.host.system import Survey, System
+from daemon.node.identity.certificates import validity_unix_ms
+from net.network import Network
+from net.probes.plan import SMALL_PACKET_BYTES
+from proto.doctor_pb2 import ExamineReply, Finding
+from proto.objects_pb2 import NodeCondition
+from proto.process import clock, damaged, side_loops
+
+ROUND_TRIPS = 3
+MEASURING_S_MAX = 1.0
+
+
+class Examiner:
+    """`subject` is None on a host that belongs to no cluster: then only the machine is looked at."""
+
+    def __init__(
+        self,
+        system: System,
+        subject: Subject | None,
+        failing: Callable[[], list[NodeCondition]],
+        may_go: Callable[[], Mapping[int, str]] = dict,
+    ) -> None:
+        """`failing`: what this host's probes say now; `may_go`: what frees room on a full file system, by device."""
+        self._system = system
+        self._subject = subject
+        self._failing = failing
+        self._may_go = may_go
+
+    async def examine(self) -> ExamineReply:
+        """Never raises for what is wrong with the host: that is what it is for."""
+        subject = self._subject
+        address = subject.address() if subject is not None else ""
+        desired = subject.network.desired if subject is not None else None
+        pools = (desired.config.host_pool, desired.config.vip_pool) if desired is not None else ()
+        survey = await trio.to_thread.run_sync(self._system.survey, address, pools)
+        facts = await self._facts(address, survey)
+        round_trips_ms = await _voter_round_trips_ms(subject) if subject is not None else {}
+        return ExamineReply(
+            findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(subject)],
+            checks=CHECKS if subject is not None else MACHINE_CHECKS,
+            voter_round_trips_ms=round_trips_ms,
+            clock_unix_ms=clock.unix_ms(),
+            fairway_version=fairway_version(),
+            containerd_version=subject.runtime.version if subject is not None else "",
+        )
+
+    async def _facts(self, address: str, survey: Survey) -> HostFacts:
+        usage = await trio.to_thread.run_sync(self._system.usage)
+        found: dict[str, Any] = {
+            "missing_features": survey.missing_features,
+            "disks": usage.disks,
+            "memory_available_bytes": usage.memory_available_bytes,
+            "memory_bytes": usage.memory_bytes,
+            "own_descriptors": usage.own_descriptors,
+            "own_descriptors_max": usage.own_descriptors_max,
+            "descriptors": usage.descriptors,
+            "descriptors_max": usage.descriptors_max,
+            "connections": usage.connections,
+            "connections_max": usage.connections_max,
+            "clock_unsynchronised": survey.clock_unsynchronised,
+            "restic_missing": survey.restic_missing,
+            "other_filters": survey.filters,
+            "filters_in_the_way": survey.filters_in_the_way,
+            "neighbours": survey.neighbours,
+            "address": address,
+            "address_conflict": survey.address_conflict,
+            "address_missing": survey.address_missing,
+            "member": self._subject is not None,
+        }
+        if self._subject is None:
+            found["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
+        else:
+            found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._subject)}
+        return HostFacts(**found)
+
+    async def _facts_of_member(self, subject: Subject) -> dict[str, Any]:
+        network, now_s = subject.network, clock.unix_s()
+        upstreams = network.upstream_servers()
+        found: dict[str, Any] = {
+            **standing_facts(subject),
+            "volumes": subject.volumes(),
+            "containerd_error": subject.runtime.error,
+            "network_error": subject.network_agent.error,
+            "drift": [
+                (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
+            ],
+            "path_problems": [each.message for each in self._failing()],
+            "upstreams": upstreams,
+            "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
+            **_consensus_facts(subject),
+            "set_aside": [*map(str, await trio.to_thread.run_sync(damaged.kept_in, subject.identity.folder.parent))],
+            "may_go": self._may_go(),
+            "loops_failing": _loops_failing(subject.leadership),
+            "overload": leading.overload() if (leading := subject.leadership and subject.leadership.current) else None,
+            "side_loops_failing": side_loops.failing(),
+        }
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._ask_upstreams, upstreams, found)
+            nursery.start_soon(self._ask_own_names, network, found)
+        return found
+
+    def _ports_taken(self, network: Network) -> list[str]:
+        listeners = self._system.listeners().describe(network.taken_ports())
+        return [f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in listeners]
+
+    async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
+        found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
+
+    async def _ask_own_names(self, network: Network, found: dict[str, Any]) -> None:
+        found["names_answered"] = await network.names_answer()
+
+
+def _site_findings(subject: Subject | None) -> Iterator[Finding]:
+    if subject is None or subject.tunnel is None or subject.config is None:
+        return
+    config, paths = subject.config, subject.tunnel.paths
+    yield from configured_findings(config.host.public_address, paths.own or subject.view.node(paths.node_id))
+    if paths.sites is not None and (own := paths.own) is not None:
+        listening = {"api": config.api.listen_address}
+        if subject.member is not None:
+            listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
+        sizes = {node.meta.id: subject.network.mtu_bytes_to(node.meta.id) for node in paths.nodes}
+        relay, problem = paths.nodes.get(paths.sites.relay_node_id), subject.tunnel.problem
+        yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, subject.connected(), listening))
+
+
+def standing_facts(subject: Subject) -> dict[str, Any]:
+    """Those fields of HostFacts that need no look at the machine, and that alerts are made of."""
+    return {
+        "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
+        "renewal_problem": subject.renewal.problem,
+        "backup_problem": subject.backups.trouble() if subject.backups is not None else "",
+    }
+
+
+def _consensus_facts(subject: Subject) -> dict[str, Any]:
+    if subject.member is None:
+        return {}
+    status = subject.member.status()
+    return {
+        "raft_error": consensus_problem(status, subject.connected()),
+        "raft_disk_full": status.disk_full,
+        "raft_advice": state_advice(status, subject.identity, subject.view),
+    }
+
+
+def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]]:
+    if leadership is None or leadership.current is None:
+        return []
+    failing = leadership.current.failing
+    return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
+
+
+async def _voter_round_trips_ms(subject: Subject) -> dict[str, int]:
+    """From a voter to the others: the shortest of a few, so that a busy moment does not count."""
+    desired = subject.network.desired
+    found: dict[str, int] = {}
+    voters = {node.meta.id for node in subject.view.nodes if node.voter}
+    if desired is None or desired.local.node_id not in voters:
+        return {}
+
+    async def measure(node_id: str, address: str) -> None:
+        for _ in range(ROUND_TRIPS):
+            if (seconds := await subject.network.probe(address, SMALL_PACKET_BYTES)) is not None:
+                found[node_id] = min(round(seconds * 1000), found.get(node_id, 1 << 31))
+
+    with trio.move_on_after(MEASURING_S_MAX):
+        async with trio.open_nursery() as nursery:
+            for host in (each for each in desired.hosts if each.node_id in voters and each is not desired.local):
+                nursery.start_soon(measure, host.node_id, host.tunnel_address)
+    return found

@@ -1,0 +1,41 @@
+"""The parts of a host in a cluster that the doctor looks at."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from daemon.agent.network.agent import NetworkAgent
+from daemon.agent.usage.samples import VolumeSample
+from daemon.leader.leadership import Leadership
+from daemon.network.sites.agent import TunnelAgent
+from daemon.node.config.sections import Config
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.renewal import Renewal
+from daemon.operations.backup.cluster.schedule import ScheduledBackups
+from net.network import Network
+from raft.member import Member
+from runtime.runtime import Runtime
+
+
+@dataclass(frozen=True)
+class Subject:
+    """One host; `member`, `leadership` and `backups` are None where it has no part in consensus."""
+
+    identity: Identity
+    system: System
+    runtime: Runtime
+    network: Network
+    network_agent: NetworkAgent
+    view: HostView
+    renewal: Renewal
+    backups: ScheduledBackups | None
+    member: Member | None
+    leadership: Leadership | None
+    address: Callable[[], str]
+    connected: Callable[[], bool]  # its session with a leader is there
+    volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last
+    tunnel: TunnelAgent | None = None
+    config: Config | None = None

@@ -1,0 +1,1 @@
+"""Follows the path of a packet, for `fairway net trace`."""

@@ -1,0 +1,46 @@
+"""What a trace may probe and tell, for a caller who does not see everything. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from dataclasses import replace
+
+from daemon.monitoring.doctor.trace.ends import HOST, NOBODY, OUTSIDE, Source, Target, find_target
+from daemon.network.policies.evaluation import hidden_address
+from daemon.node.errors import Kind, Refused
+from daemon.state.tenants import isolated_tenants
+from proto.doctor_pb2 import PathObservation
+from raft.store import Store
+from raft.view import whole
+
+_NEEDS_CLUSTER = "needs a grant for the whole cluster; `fairway net policy test` checks it without sending packets"
+
+
+def check_source(source: Source, sees_hosts: bool) -> None:
+    """Hosts reach every task. Raises Refused."""
+    if source.task is None and not sees_hosts:
+        raise Refused(f"a trace from a host {_NEEDS_CLUSTER}", Kind.DENIED)
+
+
+def checked_target(store: Store, source: Source, target: Target, sees_hosts: bool) -> Target:
+    """Raises Refused, before anything is sent to it."""
+    if target.kind in (HOST, OUTSIDE) and not sees_hosts:
+        raise Refused(f"a trace to a host or an external address {_NEEDS_CLUSTER}", Kind.DENIED)
+    if target.kind == NOBODY:
+        address = target.addresses[0]
+        if not sees_hosts or find_target(whole(store), address, source, 0, target.protocol).kind != NOBODY:
+            raise hidden_address(address)
+    if source.task is None and target.service is not None and target.service.meta.tenant in isolated_tenants(store):
+        return replace(target, name="")  # hosts do not know it by the name that was typed
+    return target
+
+
+def without_details(seen: PathObservation | str) -> PathObservation | str:
+    """A host's rules, and what was repaired of them, name the networks, policies and addresses of all tenants."""
+    if isinstance(seen, str):
+        return seen
+    public = deepcopy(seen)
+    del public.differences[:], public.recent_drift[:]
+    for details in (public.broken_rules, public.vip_differences, public.other_filters):
+        details[:] = ["(an admin sees the details)"] if details else []
+    return public

@@ -1,0 +1,203 @@
+"""A voter's events of the last weeks, on its disk and outside Raft.
+
+Every voter derives the same events from the same revision. Each notes which revisions it has seen, and gets the events
+of the others from other voters (gaps.py).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+from google.protobuf.message import DecodeError
+
+from daemon.monitoring.events.database import EventFile, is_damage
+from daemon.monitoring.events.filter import EventFilter, Place, Span, gaps, joined, newest_overlap
+from daemon.monitoring.events.log import EventLog
+from daemon.monitoring.events.plan import events_of
+from daemon.node.errors import Kind, Refused
+from proto.objects_pb2 import Event
+from proto.process import clock
+from raft.store import Store
+
+logger = logging.getLogger(__name__)
+T = TypeVar("T")
+Placed = tuple[Place, Event]
+
+FILE_NAME = "events.sqlite"
+AGE_MS_MAX = 30 * 86_400_000
+BYTES_MAX = 256 << 20
+BYTES_MIN = 4 << 20  # are kept however full the disk is
+FREE_BYTES_MIN = 512 << 20  # with less on the disk, the file stops growing: Raft needs the space more
+UNWRITTEN_MAX = 20_000  # events that wait in memory; older ones become a gap
+WRITE_INTERVAL_S = 0.05
+RETRY_S = 10.0
+FILL_WAIT_S_MAX = 3.0  # of a reader, for gaps to be filled
+
+
+class EventArchive:
+    """Follows the store from its creation on, so that a starting daemon misses as little as it can."""
+
+    READ_MAX = 1_000  # events at once
+
+    def __init__(self, store: Store, log: EventLog, folder: Path, statvfs: Callable[[Any], os.statvfs_result]) -> None:
+        self._store, self._log, self._statvfs = store, log, statvfs
+        self._file = EventFile(folder / FILE_NAME)
+        self._lock = trio.Lock()
+        self._batches = store.watch()
+        self._covered: list[Span] | None = None  # by the file; None until it has been read
+        self._unwritten: deque[tuple[Span, list[Placed]]] = deque()
+        self._unwritten_count = 0
+        self._failing = False
+        self.revision = store.revision  # up to which it has followed the store
+        self.changed = trio.Event()
+        self.gap_opened = trio.Event()
+        self.filled = trio.Event()  # the other voters were asked since the last gap opened
+
+    async def follow(self) -> None:
+        """Until cancelled."""
+        async for batch in self._batches:
+            span, self.revision = (self.revision, batch.revision), batch.revision
+            if batch.resync:
+                self._open_gap()
+            else:
+                events = events_of(batch)
+                self._keep(span, [((batch.revision, position), event) for position, event in enumerate(events)])
+                self._log.add(events)
+            self.changed.set()
+            self.changed = trio.Event()
+
+    async def write(self) -> None:
+        """Until cancelled, and then once more."""
+        try:
+            while True:
+                while not self._unwritten_count:
+                    await self.changed.wait()
+                await trio.sleep(WRITE_INTERVAL_S if await self._flush() else RETRY_S)
+        finally:
+            with trio.move_on_after(RETRY_S, shield=True):
+                await self._flush()
+                with contextlib.suppress(Refused):
+                    await self._use(self._file.close)
+
+    async def catch_up(self) -> None:
+        """Returns when it has the events of all that the store has now, as far as other voters answer in time."""
+        revision = self._store.revision
+        with trio.move_on_after(FILL_WAIT_S_MAX):
+            while self.revision < revision:
+                await self.changed.wait()
+            await self.filled.wait()
+
+    async def read(
+        self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool = False
+    ) -> tuple[list[Placed], Place | None]:
+        """Some of the events beyond `start`, and where to go on; None at the end. Without its file, it has those in
+        memory."""
+        count, sign = min(count, self.READ_MAX), -1 if newest_first else 1
+        found = {
+            place: event
+            for _, events in self._unwritten
+            for place, event in events
+            if start is None or (place < start if newest_first else place > start)
+        }
+        with contextlib.suppress(Refused):
+            found.update(await self._use(self._file.read, wanted, start, count, newest_first))
+        places = sorted(found)[::sign][:count]
+        events = [(place, found[place]) for place in places if wanted.matches(found[place])]
+        return events, places[-1] if len(places) == count else None
+
+    # ---- between voters -------------------------------------------------------------------------------
+
+    async def gaps(self) -> list[Span]:
+        """Raises Refused."""
+        await self._use(self._load)
+        return gaps(joined([*(self._covered or ()), *(span for span, _ in self._unwritten)]), self.revision)
+
+    async def newest_of(self, wanted: Sequence[Span]) -> tuple[Span, list[Placed]] | None:
+        """The newest part of these revisions that the file has, with its events. Raises Refused."""
+        if not self._failing:
+            await self._flush()
+
+        def read() -> tuple[Span, list[Placed]] | None:
+            span = newest_overlap(joined(wanted), self._load())
+            return span and self._file.read_span(span, self.READ_MAX)
+
+        return await self._use(read)
+
+    async def add(self, span: Span, events: Sequence[Placed]) -> None:
+        """All events of these revisions. Raises Refused."""
+        await self._use(self._store_events, [span], events, clock.unix_ms())
+
+    # ---- the file -------------------------------------------------------------------------------------
+
+    def _keep(self, span: Span, events: list[Placed]) -> None:
+        if not events and self._unwritten and self._unwritten[-1][0][1] == span[0]:
+            last, events_before = self._unwritten.pop()
+            self._unwritten.append(((last[0], span[1]), events_before))
+            return
+        self._unwritten.append((span, events))
+        self._unwritten_count += len(events)
+        while self._unwritten_count > UNWRITTEN_MAX:
+            self._unwritten_count -= len(self._unwritten.popleft()[1])
+            self.gap_opened.set()
+
+    def _open_gap(self) -> None:
+        self.gap_opened.set()
+        if self.filled.is_set():
+            self.filled = trio.Event()
+
+    async def _flush(self) -> bool:
+        if not (waiting := list(self._unwritten)):
+            return True
+        events = [each for _, events in waiting for each in events]
+        try:
+            await self._use(self._store_events, [span for span, _ in waiting], events, clock.unix_ms())
+        except Refused:
+            return False
+        if self._failing:
+            self._failing = False
+            logger.info("events are written to %s again", self._file.path)
+        written = {span for span, _ in waiting}
+        while self._unwritten and self._unwritten[0][0] in written:
+            self._unwritten_count -= len(self._unwritten.popleft()[1])
+        return True
+
+    def _load(self) -> list[Span]:
+        if self._covered is None:
+            self._covered = self._file.covered()
+        return self._covered
+
+    def _store_events(self, spans: Sequence[Span], events: Sequence[Placed], now_unix_ms: int) -> None:
+        covered = joined([*self._load(), *spans])
+        # Either time may be wrong: this host's, or that of the leader, which the events have.
+        newest_unix_ms = min(now_unix_ms, max((event.unix_ms for _, event in events), default=0))
+        disk, bytes_max = self._statvfs(self._file.path.parent), BYTES_MAX
+        if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN:
+            bytes_max = min(bytes_max, max(BYTES_MIN, self._file.size_bytes()[1] - (1 << 20)))
+        self._file.prune(newest_unix_ms - AGE_MS_MAX, bytes_max)
+        self._file.write(events, covered)
+        self._covered = covered
+
+    async def _use(self, work: Callable[..., T], *arguments: Any) -> T:
+        """In a thread. Raises Refused. A damaged file is replaced by an empty one, which makes everything a gap."""
+        async with self._lock:
+            try:
+                return await trio.to_thread.run_sync(work, *arguments)
+            except (sqlite3.Error, OSError, DecodeError) as error:
+                if is_damage(error):
+                    logger.warning("%s is damaged (%s); beginning a new one", self._file.path, error)
+                    with contextlib.suppress(sqlite3.Error, OSError):
+                        await trio.to_thread.run_sync(self._file.set_aside)
+                    self._covered = None
+                    self._open_gap()
+                elif not self._failing:
+                    self._failing = True
+                    logger.warning("%s cannot be used (%s); new events stay in memory", self._file.path, error)
+                raise Refused("this host cannot use its file of events", Kind.UNAVAILABLE) from error

@@ -1,0 +1,156 @@
+"""The SQLite file of a voter's events. Every method blocks, and raises sqlite3.Error or OSError."""
+
+# ruff: noqa: S608  # conditions are constants of this file; values are always parameters
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+
+from daemon.monitoring.events.filter import EventFilter, Place, Span, is_notable, share_of, text_of
+from proto.objects_pb2 import Event
+from raft.database import choose_locking_mode
+
+PRUNED_TOGETHER_MAX = 5_000  # events
+_SCHEMA = """
+    pragma journal_mode = wal;
+    pragma synchronous = normal;
+    pragma journal_size_limit = 4194304;
+    pragma cache_size = -512;
+    pragma temp_store = memory;
+    begin;
+    create table if not exists events (
+        revision integer, position integer, unix_ms integer, tenant text, app text, subject_id text,
+        warning integer, notable integer, words text, content blob, primary key (revision, position)
+    ) without rowid;
+    create index if not exists by_time on events (unix_ms);
+    create index if not exists by_tenant on events (tenant);
+    create index if not exists by_app on events (app);
+    create index if not exists by_subject on events (subject_id);
+    create table if not exists covered (after integer, until integer);
+    commit;
+"""
+
+
+def is_damage(error: Exception) -> bool:
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    return isinstance(error, DecodeError) or code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+class EventFile:
+    """Opens the file when it is first used. For one thread at a time."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._connection: sqlite3.Connection | None = None
+
+    @property
+    def _database(self) -> sqlite3.Connection:
+        if self._connection is None:
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not self.path.exists():
+                self.path.touch(0o600)
+            connection = sqlite3.connect(self.path, timeout=1.0, check_same_thread=False)
+            try:
+                choose_locking_mode(connection, self.path)
+                connection.executescript(_SCHEMA)
+            except sqlite3.Error:
+                connection.close()
+                raise
+            self._connection = connection
+        return self._connection
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def set_aside(self) -> None:
+        """The next use begins an empty file."""
+        self.close()
+        for suffix in ("-wal", "-shm"):
+            Path(f"{self.path}{suffix}").unlink(missing_ok=True)
+        self.path.replace(f"{self.path}.damaged")
+
+    def covered(self) -> list[Span]:
+        return self._database.execute("select after, until from covered order by after").fetchall()
+
+    def write(self, events: Sequence[tuple[Place, Event]], covered: Sequence[Span]) -> None:
+        """Both or neither. An event that is there already stays as it is."""
+        with self._database as database:
+            database.executemany("insert or ignore into events values (?,?,?,?,?,?,?,?,?,?)", map(_columns, events))
+            database.execute("delete from covered")
+            database.executemany("insert into covered values (?, ?)", covered)
+
+    def read(
+        self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool
+    ) -> list[tuple[Place, Event]]:
+        """The next events beyond `start`. A few may not match. Also raises DecodeError."""
+        tests: list[tuple[str, object]] = [
+            ("instr(words, ?) = 1", wanted.kind),
+            ("app = ?", wanted.app),
+            ("subject_id = ?", wanted.subject_id),
+            ("+unix_ms >= ?", wanted.since_unix_ms),  # the plus keeps SQLite from sorting all that by_time finds
+            ("+unix_ms <= ?", max(wanted.until_unix_ms, 0)),
+            ("warning = ?", wanted.warnings),
+            ("notable = ?", wanted.notable),
+            *(("instr(words, ?)", word) for word in (wanted.service.casefold(), *wanted.words)),
+        ]
+        if wanted.since_unix_ms and (newest_first or start is None):
+            first = "select min(+revision) from events indexed by by_time where unix_ms >= ?"
+            tests.append((f"revision >= ({first})", wanted.since_unix_ms))
+        conditions, values = ["1", *(test for test, value in tests if value)], [value for _, value in tests if value]
+        if wanted.tenants:
+            conditions.append(f"tenant in ({','.join('?' * len(wanted.tenants))})")
+            values += wanted.tenants
+        if start is not None:
+            conditions.append(f"(revision, position) {'<' if newest_first else '>'} (?, ?)")
+            values += start
+        order = "revision desc, position desc" if newest_first else "revision, position"
+        return self._select(f"{' and '.join(conditions)} order by {order} limit ?", (*values, count))
+
+    def read_span(self, span: Span, count: int) -> tuple[Span, list[tuple[Place, Event]]]:
+        """The newest part of a span that has about `count` events, in whole revisions, and those."""
+        within = "revision > ? and revision <= ?"
+        last = f"select revision from events where {within} order by revision desc limit 1 offset ?"
+        if (row := self._database.execute(last, (*span, count)).fetchone()) is not None:
+            span = row[0] - 1, span[1]
+        return span, self._select(within, span)
+
+    def size_bytes(self) -> tuple[int, int]:
+        """What is in use, and the whole file, which never shrinks."""
+        pages, free, size = (
+            self._database.execute(f"pragma {name}").fetchone()[0]
+            for name in ("page_count", "freelist_count", "page_size")
+        )
+        return (pages - free) * size, pages * size
+
+    def prune(self, before_unix_ms: int, bytes_max: int) -> None:
+        """Above `bytes_max`, the tenant with the most events loses its oldest. The cluster counts as one tenant."""
+        while self._delete("unix_ms < ?", before_unix_ms, PRUNED_TOGETHER_MAX):
+            pass
+        while self.size_bytes()[0] > bytes_max:
+            largest = "select tenant, count(*) from events group by tenant order by 2 desc limit 1"
+            if (row := self._database.execute(largest).fetchone()) is None:
+                return
+            self._delete("tenant = ? order by revision, position", row[0], min(row[1] // 20 + 1, PRUNED_TOGETHER_MAX))
+
+    def _delete(self, condition: str, value: object, count: int) -> int:
+        chosen = f"select revision, position from events where {condition} limit ?"
+        with self._database as database:
+            rows = database.execute(chosen, (value, count)).fetchall()
+            database.executemany("delete from events where revision = ? and position = ?", rows)
+        return len(rows)
+
+    def _select(self, condition: str, values: Sequence[object]) -> list[tuple[Place, Event]]:
+        rows = self._database.execute(f"select revision, position, content from events where {condition}", values)
+        return [((revision, position), Event.FromString(content)) for revision, position, content in rows.fetchall()]
+
+
+def _columns(placed: tuple[Place, Event]) -> tuple[object, ...]:
+    place, event = placed
+    searched = event.unix_ms, share_of(event), event.app, event.subject_id, event.warning, is_notable(event)
+    return *place, *searched, text_of(event), event.SerializeToString()

@@ -1,0 +1,68 @@
+"""Gets from other voters the events that this one has missed, because it was down, is new, or has lost its file."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+
+import grpc
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.monitoring.events.archive import EventArchive
+from daemon.node.errors import Refused
+from proto import objects_pb2 as objects
+from proto.events_pb2 import ReadEventsReply, ReadEventsRequest, RevisionRange
+from proto.process.grpc_trio import call
+
+ASK_S_MAX = 5.0
+CATCH_UP_S = 8.0  # of the others; what none of them has by then is lost
+RETRY_S_MIN, RETRY_S_MAX = 1.0, 600.0  # a voter that is down may be the only one that has them
+
+
+async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
+    """Until cancelled."""
+    wait_s = RETRY_S_MIN
+    while True:
+        archive.gap_opened, done = trio.Event(), False
+        with contextlib.suppress(Refused):
+            answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
+            done = not await archive.gaps() or (all(answered) and wait_s >= CATCH_UP_S)
+        if not archive.gap_opened.is_set():
+            archive.filled.set()
+        with trio.move_on_after(math.inf if done else wait_s):
+            await archive.gap_opened.wait()
+        wait_s = RETRY_S_MIN if archive.gap_opened.is_set() else min(2 * wait_s, RETRY_S_MAX)
+        await trio.sleep(0 if not archive.filled.is_set() else RETRY_S_MIN)
+
+
+def _others(voter: VoterContext) -> list[objects.Node]:
+    """The leader first."""
+    status = voter.member.status()
+    nodes = (voter.store.get(objects.Node, each) for each in status.voters if each != voter.identity.node_id)
+    return sorted(
+        filter(None, nodes), key=lambda node: (node.meta.id != status.leader_id, node.state != objects.NODE_STATE_READY)
+    )
+
+
+async def _fill_from(voter: VoterContext, archive: EventArchive, node: objects.Node) -> bool:
+    """Whether the node has given all that it has."""
+    try:
+        while await _fill_some(voter, archive, node):
+            pass
+    except (grpc.aio.AioRpcError, ConnectionError):
+        return False
+    return True
+
+
+async def _fill_some(voter: VoterContext, archive: EventArchive, node: objects.Node) -> bool:
+    """Whether the node had any."""
+    if not (gaps := await archive.gaps()):
+        return False
+    request = ReadEventsRequest(wanted=[RevisionRange(after=after, until=until) for after, until in gaps])
+    reply: ReadEventsReply = await call(voter.host(node).ReadEvents(request, timeout=ASK_S_MAX))  # type: ignore[arg-type]
+    span = reply.covered.after, reply.covered.until
+    if not any(after <= span[0] < span[1] <= until for after, until in gaps):
+        return False
+    await archive.add(span, [((each.event.revision, each.position), each.event) for each in reply.events])
+    return True

@@ -1,0 +1,79 @@
+"""The newest events in memory, for those in the daemon that act on them. archive.py adds them."""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Iterable
+from itertools import islice, takewhile
+
+import trio
+
+from daemon.state.history import owner_of_event
+from proto import objects_pb2 as objects
+from raft.schema import Owner
+
+EVENTS_MAX = 10_000
+
+
+class EventQueue:
+    """When it is full, the tenant with the most events loses its oldest. The cluster's own count as one tenant's."""
+
+    def __init__(self, events_max: int) -> None:
+        self._events_max = events_max
+        self._shares: dict[str | None, deque[tuple[int, objects.Event]]] = {}  # each event with its position
+        self._length = 0
+        self._position = 0  # of the newest event
+
+    def __len__(self) -> int:
+        return self._length
+
+    def extend(self, events: Iterable[objects.Event]) -> None:
+        for event in events:
+            self._position += 1
+            self._length += 1
+            share = event.tenant if owner_of_event(event) is Owner.TENANT else None
+            self._shares.setdefault(share, deque()).append((self._position, event))
+            if self._length > self._events_max:
+                self._pop(max(self._shares, key=lambda each: len(self._shares[each])))
+
+    def after(self, position: int) -> tuple[list[objects.Event], int]:
+        """(events that came after `position`, the position after them); 0 is before all."""
+        new = (
+            each for share in self._shares.values() for each in takewhile(lambda e: e[0] > position, reversed(share))
+        )
+        return [event for _, event in sorted(new)], self._position
+
+    def take(self, count_max: int) -> list[objects.Event]:
+        """Removes the oldest events and returns them."""
+        oldest = heapq.merge(
+            *([(at, name) for at, _ in islice(share, count_max)] for name, share in self._shares.items())
+        )
+        return [self._pop(name) for _, name in islice(oldest, count_max)]
+
+    def _pop(self, share: str | None) -> objects.Event:
+        _, event = self._shares[share].popleft()
+        if not self._shares[share]:
+            del self._shares[share]
+        self._length -= 1
+        return event
+
+
+class EventLog:
+    """Readers keep a position and see a gap as a jump of it."""
+
+    def __init__(self) -> None:
+        self._events = EventQueue(EVENTS_MAX)
+        self.changed = trio.Event()
+
+    def add(self, events: list[objects.Event]) -> None:
+        """Takes events in and wakes who waits for `changed`."""
+        if not events:
+            return
+        self._events.extend(events)
+        self.changed.set()
+        self.changed = trio.Event()
+
+    def after(self, position: int) -> tuple[list[objects.Event], int]:
+        """As `EventQueue.after`."""
+        return self._events.after(position)

@@ -1,0 +1,106 @@
+"""Writes this host's history, and sends its summary to the hosts that keep it."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from itertools import chain
+
+import grpc
+import trio
+
+from daemon.agent.usage.samples import UsageSample
+from daemon.monitoring.history.archive import Archive
+from daemon.monitoring.history.encoding import pack
+from daemon.monitoring.history.recording import RouteRates, Ticks, lines_of, usage_values
+from daemon.monitoring.history.series import Lines, Span
+from daemon.monitoring.history.store import SUMMARY, Choice, HistoryStore
+from daemon.monitoring.history.summaries import KEEPERS, candidates, next_span
+from daemon.network.ingress.traffic import Traffic
+from daemon.node.host.view import HostView
+from daemon.node.rpc.peers import Peers
+from net.proxy.model import full_name
+from proto import history_pb2 as history
+from proto.objects_pb2 import Node
+from proto.process.grpc_trio import call
+
+logger = logging.getLogger(__name__)
+
+WAITING_TICKS_MAX = 20  # while the disk stalls; later ones are a gap
+SEND_S_MAX = 5.0
+SENDS_MAX = 32  # to one keeper in one round; enough for all 30 days
+SLOT_METRICS = ("cpu", "memory")  # in a summary
+
+
+class HistoryRecorder:
+    def __init__(self, archive: Archive, node_id: str, view: HostView, traffic: Traffic, peers: Peers) -> None:
+        self._archive, self._node_id, self._view, self._traffic, self._peers = archive, node_id, view, traffic, peers
+        self._ticks, self._routes = Ticks(), RouteRates()
+        self._waiting, self._to_write = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
+        self._minute_ended = trio.Event()
+        self._kept_until: dict[str, int] = {}  # by keeper, as it said last
+        self._service_ids: tuple[int, dict[str, str]] = -1, {}  # with the version of the view's frontends
+
+    def take(self, sample: UsageSample) -> None:
+        tick, counted = self._ticks.of(sample.unix_ms, sample.monotonic_s), self._traffic.counted
+        routes = self._routes.values(counted, self._routed_services() if counted else {})
+        lines = lines_of(tick, chain(usage_values(sample, self._node_id), routes))
+        try:
+            self._waiting.send_nowait((Span(tick, 1, 1), lines))
+        except trio.WouldBlock:
+            logger.debug("the disk is too slow for the history")
+
+    def _routed_services(self) -> dict[str, str]:
+        if (version := self._view.version("frontend")) != self._service_ids[0]:
+            frontends = (item.frontend for _, item in self._view.items_of("frontend"))
+            self._service_ids = version, {full_name(e): e.service_id for e in frontends if e.HasField("http")}
+        return self._service_ids[1]
+
+    async def write(self) -> None:
+        minute = 0
+        async for span, lines in self._to_write:
+            await self._archive.write(span, lines)
+            if minute != (minute := span.end // SUMMARY.fine.width):
+                self._minute_ended.set()
+
+    async def send_summaries(self) -> None:
+        while True:
+            await self._minute_ended.wait()
+            self._minute_ended = trio.Event()
+            kept_until: dict[str, int] = {}
+            extracts: dict[Span, history.HistoryExtract] = {}  # the last one, which the next keeper wants too
+            for node in candidates(self._node_id, self._view.nodes):
+                try:
+                    kept_until[node.meta.id] = await self._send(node, extracts)
+                except (grpc.aio.AioRpcError, ConnectionError) as error:  # it is down, or has an older release
+                    logger.debug("%s does not take this host's summary: %s", node.meta.name, error)
+                if len(kept_until) == KEEPERS:
+                    break
+            self._kept_until = kept_until
+
+    async def _send(self, keeper: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
+        """Until the keeper is up to date; returns where its summary ends."""
+        first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
+        kept_until = self._kept_until.get(keeper.meta.id, -1)
+        for _ in range(SENDS_MAX):
+            request = history.KeepSummaryRequest(follows_tick=kept_until)
+            if kept_until >= 0:
+                if (span := next_span(kept_until, first, until)) is None:
+                    break
+                if span not in extracts:
+                    extracts.clear()
+                    extracts[span] = await self._archive.with_own(partial(_summary, span))
+                request.extract.CopyFrom(extracts[span])
+            # Only now: a channel may be closed during any wait.
+            stub = self._peers.host(keeper.meta.id, keeper.address, keeper.api_port)
+            reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
+            kept_until = reply.until_tick
+        return kept_until
+
+
+def _summary(span: Span, own: HistoryStore) -> history.HistoryExtract:
+    lines, _ = own.read(span, Choice())
+    for key, line in lines.items():
+        if key.kind == history.HISTORY_KIND_SLOT:
+            lines[key] = {metric: line[metric] for metric in SLOT_METRICS if metric in line}
+    return pack(span, lines)

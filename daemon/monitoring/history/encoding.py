@@ -1,0 +1,104 @@
+"""Lines as bytes, for the disk and for other hosts. Pure.
+
+A line is its metrics' names and a newline, and for each metric the bits of the measured ticks, the totals, and the
+peaks where a cell has several ticks. Numbers are little-endian floats, transposed by byte so that they compress.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import zlib
+from array import array
+from collections.abc import Collection
+
+from daemon.monitoring.history.series import KEPT_TICKS, WIDTHS_TICKS, Key, Line, Lines, Series, Span
+from proto.history_pb2 import HistoryExtract, HistorySpan
+
+CELLS_MAX = 1_500
+SPAN_TICKS_MAX = 3 * KEPT_TICKS  # whole cells reach beyond both ends of a range
+METRICS_MAX = 16  # of a line
+NAME_BYTES_MAX = 512  # of a line's metrics together, and of its key
+_PLAIN, _DEFLATED = b"p", b"z"
+_DEFLATED_FROM_BYTES = 256
+
+
+def pack_line(line: Line) -> bytes:
+    pieces = [" ".join(line).encode(), b"\n"]
+    for series in line.values():
+        pieces += [series.measured.to_bytes(-(-series.span.ticks // 8), "little"), _transposed(series.totals)]
+        if series.span.width > 1:
+            pieces.append(_transposed(series.peaks))
+    plain = b"".join(pieces)
+    return _PLAIN + plain if len(plain) < _DEFLATED_FROM_BYTES else _DEFLATED + zlib.compress(plain)
+
+
+def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Line:
+    """Only these metrics, if any are named. Raises ValueError."""
+    bits_bytes, floats_bytes = -(-span.ticks // 8), 4 * span.cells
+    each_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
+    plain = packed[1:]
+    if packed[:1] == _DEFLATED:
+        try:
+            plain = zlib.decompressobj().decompress(plain, NAME_BYTES_MAX + METRICS_MAX * each_bytes + 1)
+        except zlib.error as error:
+            raise ValueError(f"a damaged line: {error}") from None
+    head, _, body = plain.partition(b"\n")
+    names = head.decode().split()
+    if len(head) > NAME_BYTES_MAX or len(names) > METRICS_MAX or len(body) != len(names) * each_bytes:
+        raise ValueError("a line of the wrong length")
+    line = {}
+    for index, name in enumerate(names):
+        if name in metrics or not metrics:
+            own = body[index * each_bytes : (index + 1) * each_bytes]
+            measured = int.from_bytes(own[:bits_bytes], "little") & ((1 << span.ticks) - 1)
+            totals, peaks = _floats(own[bits_bytes : bits_bytes + floats_bytes]), _floats(own[-floats_bytes:])
+            line[name] = Series(span, totals, peaks, measured)
+    return line
+
+
+def _transposed(values: array[float]) -> bytes:
+    plain = values.tobytes()
+    return b"".join(plain[index::4] for index in _BYTE_ORDER)
+
+
+def _floats(transposed: bytes) -> array[float]:
+    plain, count = bytearray(len(transposed)), len(transposed) // 4
+    for place, index in enumerate(_BYTE_ORDER):
+        plain[index::4] = transposed[place * count : (place + 1) * count]
+    values = array("f", plain)
+    if not math.isfinite(sum(values)):
+        raise ValueError("a line with values that are not numbers")
+    return values
+
+
+_BYTE_ORDER = (0, 1, 2, 3) if sys.byteorder == "little" else (3, 2, 1, 0)
+
+
+def pack_span(span: Span) -> HistorySpan:
+    return HistorySpan(start_tick=span.start, width_ticks=span.width, cells=span.cells)
+
+
+def unpack_span(told: HistorySpan) -> Span:
+    """Raises ValueError."""
+    span = Span(told.start_tick, told.width_ticks, told.cells)
+    if span.width not in WIDTHS_TICKS or span.start % span.width or not 0 <= span.start < 1 << 40:
+        raise ValueError(f"no cell of {span.width} ticks starts at tick {span.start}")
+    if not 0 < span.cells <= CELLS_MAX or span.ticks > SPAN_TICKS_MAX:
+        raise ValueError(f"{span.cells} cells of {span.width} ticks are too many or too few")
+    return span
+
+
+def pack(span: Span, lines: Lines) -> HistoryExtract:
+    extract = HistoryExtract(span=pack_span(span))
+    for key, line in lines.items():
+        extract.lines.add(kind=key.kind, owner_id=key.owner_id, part=key.part, series=pack_line(line))
+    return extract
+
+
+def unpack(extract: HistoryExtract, lines_max: int, metrics: Collection[str] = ()) -> tuple[Span, Lines]:
+    """Raises ValueError."""
+    span = unpack_span(extract.span)
+    if len(extract.lines) > lines_max or any(len(e.owner_id) + len(e.part) > NAME_BYTES_MAX for e in extract.lines):
+        raise ValueError("too many lines, or too long a name")
+    return span, {Key(e.kind, e.owner_id, e.part): unpack_line(e.series, span, metrics) for e in extract.lines}

@@ -1,0 +1,158 @@
+"""Asks the hosts for their history, and the keepers of summaries for that of hosts that do not answer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import grpc
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.monitoring.history.encoding import unpack
+from daemon.monitoring.history.queries import Question, reply_of
+from daemon.monitoring.history.series import TICK_MS, TICK_S, Key, Lines, Span, add_line
+from daemon.node.errors import Refused
+from daemon.node.rpc.fan_out import ask_each
+from proto import history_pb2 as history
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.process.grpc_trio import call
+
+HOST_S_MAX = 5.0
+ALWAYS_ASKED_HOSTS_MAX = 32
+REMEMBERED_S, REMEMBERED_QUESTIONS_MAX = 300.0, 256
+_NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
+
+
+@dataclass(frozen=True)
+class _Holders:
+    """What asking all hosts has found."""
+
+    asked_s: float  # monotonic
+    span: Span
+    node_ids: set[str]
+
+    def hold(self, span: Span) -> bool:
+        """Whether it is about the same range, moved on by the time since."""
+        age_s = clock.monotonic_s() - self.asked_s
+        moved_on = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
+        return age_s < REMEMBERED_S and moved_on
+
+
+class Gatherer:
+    """Any host may have had a task once. In a large cluster, all are asked only every few minutes: a chart that is
+    refreshed asks those that had something, and those where its owners are now."""
+
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._holders: dict[int, _Holders] = {}  # by the hash of a question
+
+    async def answer(self, question: Question) -> history.ReadHistoryReply:
+        gathering = _Gathering(self._voter, question)
+        if question.owners:
+            await self._ask_hosts(question, gathering)
+            await gathering.ask_keepers()
+        return await trio.to_thread.run_sync(gathering.reply)
+
+    async def _ask_hosts(self, question: Question, gathering: _Gathering) -> None:
+        everybody = {node.meta.id for node in self._voter.store.table(objects.Node)}
+        span = question.span
+        about = hash((question.kind, span.width, *question.owners.items()))
+        if (known := self._holders.get(about)) and known.hold(span):
+            await gathering.ask((known.node_ids | question.node_ids) & everybody)
+            return
+        if question.kind == history.HISTORY_KIND_HOST:
+            await gathering.ask(question.node_ids)
+            if not gathering.silent:
+                return
+        await gathering.ask(everybody - gathering.asked)
+        if len(everybody) > ALWAYS_ASKED_HOSTS_MAX:
+            self._holders.pop(about, None)
+            self._holders[about] = _Holders(clock.monotonic_s(), span, gathering.holders())
+            if len(self._holders) > REMEMBERED_QUESTIONS_MAX:
+                del self._holders[next(iter(self._holders))]
+
+
+class _Gathering:
+    def __init__(self, voter: VoterContext, question: Question) -> None:
+        self._voter, self._question = voter, question
+        self._request, self._span = question.for_hosts(), question.gathered_span()
+        self._lines: Lines = {}
+        self._hosts: dict[Key, set[str]] = {}  # names
+        self._truncated = question.truncated
+        self._merging = trio.Lock()
+        self._gave: set[str] = set()
+        self._keepers: dict[str, list[tuple[int, str]]] = {}  # by node id: where a summary ends, and who has it
+        self.asked: set[str] = set()
+        self.silent: dict[str, history.SilentHistory] = {}
+
+    def holders(self) -> set[str]:
+        """The hosts that have something for this question, or may have."""
+        return self._gave | self.silent.keys() | {keeper for each in self._keepers.values() for _, keeper in each}
+
+    async def ask(self, node_ids: Iterable[str]) -> None:
+        async def one(node_id: str) -> None:
+            self.asked.add(node_id)
+            reason = await self._fetch(node_id, node_id, self._request)
+            if reason and (self._question.kind != history.HISTORY_KIND_HOST or node_id in self._question.owners):
+                self.silent[node_id] = history.SilentHistory(node=self._voter.node_name(node_id), reason=reason)
+
+        await ask_each(sorted(node_ids), one)
+
+    def _absent(self) -> list[str]:
+        """Hosts with a summary that did not answer, or were removed."""
+        store = self._voter.store
+        return sorted(each for each in self._keepers if each in self.silent or store.get(objects.Node, each) is None)
+
+    async def ask_keepers(self) -> None:
+        async def one(node_id: str) -> None:
+            request = history.ReadHostHistoryRequest(summary_of=node_id)
+            request.MergeFrom(self._request)
+            for until_tick, keeper in sorted(self._keepers[node_id], reverse=True):
+                if not await self._fetch(keeper, node_id, request):
+                    if node_id in self.silent:
+                        self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
+                    return
+
+        await ask_each(self._absent(), one)
+
+    async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
+        """Why it did not work; empty if it did."""
+        try:
+            asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
+            told: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
+            if told.extract.lines:
+                async with self._merging:
+                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), told.extract)
+                self._gave.add(node_id)
+        except Refused:
+            return "is down"
+        except (grpc.aio.AioRpcError, ConnectionError) as error:
+            too_old = isinstance(error, grpc.aio.AioRpcError) and error.code() in _NOT_SERVED
+            return "runs a release that keeps no history" if too_old else "did not answer"
+        except ValueError:
+            return "gave an answer that cannot be read"
+        self._truncated |= told.truncated
+        for summarised, until_tick in told.summaries.items():
+            self._keepers.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
+        return ""
+
+    def _merge(self, host: str, extract: history.HistoryExtract) -> None:
+        span, lines = unpack(extract, self._question.lines_max, self._question.metrics)
+        if span != self._span:
+            raise ValueError("another span")
+        for key, line in lines.items():
+            if not self._question.takes(key):
+                continue
+            if key not in self._lines and len(self._lines) >= self._question.lines_max:
+                self._truncated = True
+                continue
+            add_line(self._lines.setdefault(key, {}), line, span)
+            self._hosts.setdefault(key, set()).add(host)
+
+    def reply(self) -> history.ReadHistoryReply:
+        reply = reply_of(self._question, self._lines, self._hosts)
+        reply.silent.extend(sorted(self.silent.values(), key=lambda each: each.node))
+        reply.truncated = self._truncated
+        return reply

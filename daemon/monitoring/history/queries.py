@@ -1,0 +1,214 @@
+"""What a request for history asks of the hosts, and the reply that their lines make. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from daemon.monitoring.history.encoding import CELLS_MAX, pack_span
+from daemon.monitoring.history.series import (
+    DAY_TICKS,
+    KEPT_TICKS,
+    TICK_MS,
+    TICK_SLACK_MS,
+    WIDTHS_TICKS,
+    Key,
+    Lines,
+    Span,
+    span_over,
+)
+from daemon.monitoring.history.store import OWN
+from daemon.node.errors import Kind, Refused
+from daemon.state import lookup
+from daemon.state.tenants import tenant_of
+from proto import history_pb2 as history
+from proto import objects_pb2 as objects
+from proto.rules.history import UNITS
+from raft.store import Store
+from raft.view import nameable
+from spec.volumes.storage import full_name
+from spec.words import in_tenant
+
+LAST_MS, POINTS, LINES = 3_600_000, 240, 100  # unless the request says otherwise
+REPLY_POINTS_MAX = 200_000
+FINER_POINTS_MAX = 100_000  # from all hosts together
+TARGETS_MAX = 1_000
+
+
+@dataclass(frozen=True)
+class Owner:
+    """A service, host or volume that the caller may see."""
+
+    name: str
+    tenant: str
+    parts: frozenset[str] = frozenset()  # the slots that were asked for; none: all
+
+
+@dataclass(frozen=True)
+class Question:
+    kind: history.HistoryKind.ValueType
+    span: Span  # of the reply
+    until_tick: int
+    metrics: Sequence[str]
+    owners: Mapping[str, Owner]  # by id, in the order of their names
+    lines_max: int
+    truncated: bool
+    node_ids: frozenset[str]  # where the owners are now
+    all_tenants: bool
+
+    def for_hosts(self) -> history.ReadHostHistoryRequest:
+        slots = [owner.parts for owner in self.owners.values()]
+        return history.ReadHostHistoryRequest(
+            span=pack_span(self.gathered_span()),
+            until_tick=self.until_tick,
+            kind=self.kind,
+            owner_ids=self.owners,
+            metrics=self.metrics,
+            lines_max=self.lines_max,
+            parts=sorted(frozenset().union(*slots)) if all(slots) else (),
+        )
+
+    def gathered_span(self) -> Span:
+        """Peaks of several hosts are added up. In smaller cells, fewer of them are peaks of different moments."""
+        span = self.span
+        if self.kind == history.HISTORY_KIND_SERVICE:
+            series = len(self.metrics) * len(self.owners) * max(len(self.node_ids), 1)
+            for width in WIDTHS_TICKS:
+                cells = span.ticks // width
+                if span.width % width == 0 and cells <= CELLS_MAX and cells * series <= FINER_POINTS_MAX:
+                    return Span(span.start, width, cells)
+        return span
+
+    def takes(self, key: Key) -> bool:
+        owner = self.owners.get(key.owner_id)
+        return key.kind == self.kind and owner is not None and (not owner.parts or key.part in owner.parts)
+
+
+def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: int, all_tenants: bool) -> Question:
+    """Raises Refused."""
+    units = UNITS.get(request.kind)
+    if units is None:
+        raise Refused(f"there is no history of kind {request.kind}")
+    if unknown := [metric for metric in request.metrics if metric not in units]:
+        raise Refused(f"this history has no metric {unknown[0][:64]!r}; it has {', '.join(units)}")
+    if len(request.targets) > TARGETS_MAX:
+        raise Refused(f"at most {TARGETS_MAX} targets can be named")
+    metrics = list(dict.fromkeys(request.metrics or units))
+    span, until_tick = span_of(request, now_unix_ms)
+    lines_max = min(request.lines_max or LINES, REPLY_POINTS_MAX // (len(metrics) * span.cells))
+    owners: dict[str, Owner] = {}
+    for stored, slot in _targets(store, request.kind, request.targets):
+        if isinstance(stored, objects.Node):
+            owners[stored.meta.id] = Owner(stored.meta.name, "")
+            continue
+        before = owners.get(stored.meta.id)
+        parts = (before.parts if before else frozenset()) | {slot} if slot and (not before or before.parts) else ()
+        name = full_name(stored) if isinstance(stored, objects.Volume) else f"{stored.app}/{stored.meta.name}"
+        owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
+    chosen = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
+    node_ids = frozenset(_whereabouts(store, request.kind, chosen)) - {""}
+    return Question(
+        request.kind, span, until_tick, metrics, chosen, lines_max, len(owners) > lines_max, node_ids, all_tenants
+    )
+
+
+def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span, int]:
+    """The range in the smallest cells that `points_max` allows, and its last tick plus one. What is in the future
+    or no longer kept is left out."""
+    if min(request.since_unix_ms, request.until_unix_ms, request.last_ms) < 0:
+        raise Refused("times and durations cannot be negative")
+    until_ms = min(request.until_unix_ms or now_unix_ms, now_unix_ms)
+    since_ms = request.since_unix_ms or until_ms - (request.last_ms or LAST_MS)
+    if since_ms >= until_ms:
+        raise Refused("the range must start in the past, and before it ends")
+    now, end = now_unix_ms // TICK_MS, -(-until_ms // TICK_MS)
+    start = max(since_ms // TICK_MS, now - KEPT_TICKS, 0)
+    if start >= end:
+        raise Refused(f"history is kept for {KEPT_TICKS // DAY_TICKS} days, and the range ends before that")
+    if request.kind in (history.HISTORY_KIND_SERVICE, history.HISTORY_KIND_ROUTE):
+        # Only some hosts have measured the current tick: every sum would end with a dip.
+        end = min(end, (now_unix_ms - TICK_SLACK_MS) // TICK_MS)
+        start = max(min(start, end - 1), 0)
+    points = min(max(request.points_max or POINTS, 2), CELLS_MAX)  # a short range can still lie across two cells
+    narrowest = 1 if start >= now - OWN.fine.kept_ticks else OWN.coarse.width
+    spans = [span_over(start, end, width) for width in WIDTHS_TICKS if width >= narrowest]
+    return next((span for span in spans if span.cells <= points), spans[-1]), end
+
+
+def _targets(
+    store: Store, kind: int, targets: Sequence[str]
+) -> Iterator[tuple[objects.Node | objects.Volume | objects.Service, str]]:
+    """Each with the slot that was named, if one was."""
+    if kind == history.HISTORY_KIND_HOST:
+        nodes = [lookup.find_node(store, each) for each in targets] if targets else store.table(objects.Node)
+        yield from ((node, "") for node in nodes)
+        return
+    apps = {word for app in store.table(objects.App) for word in (app.meta.name, app.meta.id)}
+    for target in dict.fromkeys(targets or [""]):
+        if target in apps or not target:
+            app = lookup.find_app(store, target) if target else None
+            yield from ((each, "") for each in _owners(store, kind) if app is None or _is_of(app, each))
+        elif kind == history.HISTORY_KIND_VOLUME:
+            yield lookup.find_volume(store, target), ""
+        else:
+            service, slot = _service_and_slot(store, target)
+            if slot and kind != history.HISTORY_KIND_SLOT:
+                raise Refused(f"{target!r} is a task; ask for the history of slots, or name its service")
+            yield service, slot
+
+
+def _owners(store: Store, kind: int) -> Sequence[objects.Service | objects.Volume]:
+    if kind == history.HISTORY_KIND_VOLUME:
+        return list(store.table(objects.Volume))
+    routed = kind == history.HISTORY_KIND_ROUTE
+    return [each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed]
+
+
+def _is_of(app: objects.App, stored: objects.Service | objects.Volume) -> bool:
+    return stored.app == app.meta.name and tenant_of(stored) == tenant_of(app)
+
+
+def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
+    """A slot has a history also when its tasks are forgotten."""
+    try:
+        return lookup.find_service(store, target), ""
+    except Refused as refusal:
+        if refusal.kind is not Kind.NOT_FOUND:
+            raise
+        name, _, slot = target.rpartition(".")
+        if name and slot.isascii() and slot.isdecimal():
+            return lookup.find_service(store, name), slot.lstrip("0") or "0"
+    task = lookup.find_tasks(store, target)[0]
+    if (service := nameable(store).get(objects.Service, task.service_id)) is None:
+        raise Refused(f"the service of {target!r} was removed, and its history with it", Kind.NOT_FOUND)
+    return service, str(task.slot)
+
+
+def _whereabouts(store: Store, kind: int, owners: Mapping[str, Owner]) -> Iterator[str]:
+    for owner_id in owners:
+        if kind == history.HISTORY_KIND_HOST:
+            yield owner_id
+        elif (volume := store.get(objects.Volume, owner_id)) is not None:
+            yield volume.node_id
+        else:
+            yield from (task.node_id for task in store.table(objects.Task).by("service", owner_id))
+
+
+def reply_of(question: Question, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
+    """`hosts`: the names of those that measured each line."""
+    span, units = question.span, UNITS[question.kind]
+    reply = history.ReadHistoryReply(
+        start_unix_ms=span.start * TICK_MS, step_ms=span.width * TICK_MS, points=span.cells
+    )
+    between = "." if question.kind == history.HISTORY_KIND_SLOT else "/"
+    places = {owner_id: place for place, owner_id in enumerate(question.owners)}
+    for key in sorted(lines, key=lambda key: (places[key.owner_id], len(key.part), key.part)):
+        owner = question.owners[key.owner_id]
+        name = f"{owner.name}{between}{key.part}" if key.part else owner.name
+        name = in_tenant(name, owner.tenant) if question.all_tenants and owner.tenant else name
+        line = reply.lines.add(name=name, id=key.owner_id, tenant=owner.tenant, nodes=sorted(hosts[key]))
+        for metric in question.metrics:
+            if series := lines[key].get(metric):
+                means, peaks = series.resampled(span.width).points()
+                line.series.add(metric=metric, unit=units[metric], mean=means, max=peaks)
+    return reply

@@ -1,0 +1,85 @@
+"""Turns the collector's samples and the proxy's counters into the values of one tick. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from daemon.agent.usage.samples import Rates, UsageSample
+from daemon.monitoring.history.series import TICK_MS, TICK_S, TICK_SLACK_MS, Key, Lines, Series
+from net.proxy.traffic import Counts, Flow
+from proto import history_pb2 as history
+
+Values = Iterator[tuple[Key, dict[str, float]]]
+
+
+class Ticks:
+    """Samples come on the monotonic clock's beat, which may fall on the border of two ticks. Counting them avoids a
+    tick with two samples beside one with none."""
+
+    def __init__(self) -> None:
+        self._last: tuple[int, float] | None = None
+
+    def of(self, unix_ms: int, monotonic_s: float) -> int:
+        tick = unix_ms // TICK_MS
+        if self._last is not None:
+            counted = self._last[0] + round((monotonic_s - self._last[1]) / TICK_S)
+            tick = counted if -TICK_SLACK_MS <= unix_ms - counted * TICK_MS < TICK_MS + TICK_SLACK_MS else tick
+        self._last = tick, monotonic_s
+        return tick
+
+
+def usage_values(sample: UsageSample, node_id: str) -> Values:
+    host = sample.host
+    values = {"memory": float(host.memory_bytes - host.memory_available_bytes), **_rates(sample.host_rates)}
+    if shares := [1 - disk.free_bytes / disk.size_bytes for disk in host.disks if disk.size_bytes]:
+        values["disk_full"] = max(shares)
+    yield Key(history.HISTORY_KIND_HOST, node_id), values
+    for volume in sample.volumes:
+        yield Key(history.HISTORY_KIND_VOLUME, volume.volume_id), {"used": volume.used_bytes}
+    for task in sample.tasks:
+        values = {"memory": task.counters.memory_bytes, **_rates(task.rates)}
+        yield Key(history.HISTORY_KIND_SERVICE, task.service_id), {**values, "tasks": 1}
+        yield Key(history.HISTORY_KIND_SLOT, task.service_id, str(task.slot.slot)), values
+
+
+def _rates(rates: Rates | None) -> dict[str, float]:
+    if rates is None:
+        return {}
+    return {
+        "cpu": rates.cpu_cores,
+        "network_in": rates.received_bytes_per_s,
+        "network_out": rates.sent_bytes_per_s,
+        "disk_read": rates.read_bytes_per_s,
+        "disk_write": rates.written_bytes_per_s,
+    }
+
+
+class RouteRates:
+    """Requests and errors a second, from counters that start again with the proxy."""
+
+    def __init__(self) -> None:
+        self._before: tuple[float, Mapping[Flow, Counts]] | None = None
+
+    def values(self, counted: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
+        """`counted`: monotonic seconds and the counters then. `service_ids`: by the name that the proxy uses."""
+        before, self._before = self._before, counted
+        if before is None or counted is None or counted[0] <= before[0]:
+            return
+        seconds = counted[0] - before[0]
+        for flow, now in counted[1].items():
+            if (service_id := service_ids.get(flow[0])) is not None:
+                grown = now.since(before[1].get(flow, Counts())).by_class
+                yield (
+                    Key(history.HISTORY_KIND_ROUTE, service_id, flow[1]),
+                    {"requests": sum(grown.values()) / seconds, "errors": grown.get("5xx", 0) / seconds},
+                )
+
+
+def lines_of(tick: int, values: Values) -> Lines:
+    """Values of one key are added up: the tasks of a service, or the callers of a route."""
+    sums: dict[Key, dict[str, float]] = {}
+    for key, measured in values:
+        line = sums.setdefault(key, {})
+        for metric, value in measured.items():
+            line[metric] = line.get(metric, 0.0) + max(value, 0.0)
+    return {key: {metric: Series.of_tick(tick, value) for metric, value in line.items()} for key, line in sums.items()}

@@ -1,0 +1,332 @@
+"""One host's history in an SQLite file. Blocking, and for one thread at a time.
+
+There are two tiers, fine and coarse. Each is cut into periods of 120 cells, with one row for a line in a period. The
+fine period that is being filled is in memory, with a journal of one row a write; when it ends, it goes into both tiers.
+
+A tier keeps the periods that were written last, whatever their time: a clock that jumps ahead deletes nothing. After a
+clock was set back, new measurements replace those of the same time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sqlite3
+import zlib
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from daemon.monitoring.history.encoding import METRICS_MAX, pack, pack_line, unpack, unpack_line
+from daemon.monitoring.history.series import DAY_TICKS, KEPT_TICKS, Key, Line, Lines, Span, add_line, overlay_line
+from proto.history_pb2 import HistoryExtract
+from raft.database import choose_locking_mode
+
+logger = logging.getLogger(__name__)
+
+PERIOD_CELLS = 120
+LINES_MAX = 4_000  # in one fine period
+PARTS_UNTIL_LINES = 3_000  # slots and routes; the rest is left for the host, services and volumes
+ROW_OVERHEAD_BYTES = 100
+_DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
+_SCHEMA = """
+PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -256;
+PRAGMA wal_autocheckpoint = 250; PRAGMA journal_size_limit = 1048576;
+BEGIN;
+CREATE TABLE IF NOT EXISTS journal (extract BLOB);
+CREATE TABLE IF NOT EXISTS periods (
+    written INTEGER PRIMARY KEY, width INT, start INT, bytes INT, UNIQUE (width, start));
+CREATE TABLE IF NOT EXISTS lines (
+    width INT, start INT, kind INT, owner TEXT, part TEXT, series BLOB, UNIQUE (width, start, kind, owner, part));
+COMMIT;
+"""
+
+
+@dataclass(frozen=True)
+class Tier:
+    width: int  # ticks
+    kept_ticks: int
+    bytes_max: int
+
+    def period(self, tick: int) -> Span:
+        return Span(tick - tick % (self.width * PERIOD_CELLS), self.width, PERIOD_CELLS)
+
+
+@dataclass(frozen=True)
+class Layout:
+    fine: Tier
+    coarse: Tier
+
+
+OWN = Layout(Tier(1, DAY_TICKS, 64 << 20), Tier(20, KEPT_TICKS, 192 << 20))
+SUMMARY = Layout(Tier(4, DAY_TICKS, 12 << 20), Tier(120, KEPT_TICKS, 12 << 20))
+
+
+@dataclass(frozen=True)
+class Choice:
+    """Which lines and metrics to read. What is empty does not restrict."""
+
+    kind: int | None = None
+    owner_ids: frozenset[str] = frozenset()
+    parts: frozenset[str] = frozenset()
+    metrics: frozenset[str] = frozenset()
+    lines_max: int = LINES_MAX
+    until_tick: int = 0
+
+    def takes(self, key: Key) -> bool:
+        return (
+            self.kind in (None, key.kind)
+            and (not self.owner_ids or key.owner_id in self.owner_ids)
+            and (not self.parts or key.part in self.parts)
+        )
+
+
+class HistoryStore:
+    """No method fails for the disk's sake: what cannot be written is lost with the fine period, or with the daemon."""
+
+    def __init__(self, path: Path, layout: Layout) -> None:
+        self.path, self.layout = path, layout
+        self._database: sqlite3.Connection | None = None
+        self._period: Span | None = None
+        self._open: Lines = {}  # of `_period`
+        self._until_tick = 0
+        self._complained = ""
+
+    def close(self) -> None:
+        if self._database is not None:
+            self._database.close()
+            self._database = None
+
+    def delete(self) -> None:
+        self.close()
+        for suffix in ("-wal", "-shm", ""):
+            with contextlib.suppress(OSError):
+                Path(f"{self.path}{suffix}").unlink()
+
+    def until_tick(self) -> int:
+        """The end of what was written last; 0 if nothing was."""
+        self._connect()
+        return self._until_tick
+
+    def first_tick(self) -> int | None:
+        """Nothing is older."""
+        starts = [start for (start,) in self._select("SELECT min(start) FROM periods") if start is not None]
+        return min([*starts, *([self._period.start] if self._period else [])], default=None)
+
+    # ---- writing -------------------------------------------------------------------------------------
+
+    def write(self, span: Span, lines: Lines) -> None:
+        """Cells of one period of either tier. Raises ValueError if they are not."""
+        tier = self.layout.fine if span.width == self.layout.fine.width else self.layout.coarse
+        period = tier.period(span.start)
+        if span.width != tier.width or span.end > period.end:
+            raise ValueError("the cells are not of one period")
+        self._connect()
+        self._until_tick = span.end
+        if tier is self.layout.coarse:
+            self._change(lambda database: _put(database, tier, period, lines))
+            return
+        if period != self._period:
+            self._change(self._end_period)
+        extract = pack(span, self._take(span, lines))
+        self._change(lambda database: _journal(database, extract))
+
+    def _take(self, span: Span, lines: Lines) -> Lines:
+        """Into the open period; returns those for which it had room."""
+        period = self.layout.fine.period(span.start)
+        if period != self._period:
+            self._period, self._open = period, {}
+        taken = {}
+        for key, line in lines.items():
+            room = PARTS_UNTIL_LINES if key.part else LINES_MAX
+            if (key in self._open or len(self._open) < room) and _fits(self._open.get(key, {}), line):
+                overlay_line(self._open.setdefault(key, {}), line, period)
+                taken[key] = line
+        return taken
+
+    def _end_period(self, database: sqlite3.Connection) -> None:
+        if self._period is None:
+            return
+        coarse = self.layout.coarse
+        database.execute("DELETE FROM journal")  # first: on a full disk, its pages are the only room
+        whole = _put(database, self.layout.fine, self._period, self._open)
+        rolled = {key: {m: each.resampled(coarse.width) for m, each in line.items()} for key, line in whole.items()}
+        _put(database, coarse, coarse.period(self._period.start), rolled)
+
+    # ---- reading -------------------------------------------------------------------------------------
+
+    def read(self, span: Span, choice: Choice) -> tuple[Lines, bool]:
+        """The lines that have measurements in the span, and whether some were left out."""
+        found: Lines = {}
+        truncated = False
+        end = min(span.end, choice.until_tick or span.end)
+        for key, line in self._pieces(span, end, choice) if end > span.start else ():
+            if key in found or len(found) < choice.lines_max:
+                add_line(found.setdefault(key, {}), line, span)
+            else:
+                truncated = True
+        return found, truncated
+
+    def has_any(self, span: Span, choice: Choice) -> bool:
+        """Whether `read` may find something."""
+        coarse = self.layout.coarse
+        keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
+        stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
+        return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
+
+    def _pieces(self, span: Span, until: int, choice: Choice) -> Iterator[tuple[Key, Line]]:
+        """Each moment once, from the fine tier where that is needed and has it."""
+        fine, coarse = self.layout.fine, self.layout.coarse
+        self._connect()
+        periods = set(self._periods(fine, span)) if span.width < coarse.width else set()
+        if self._period is not None and self._period.start < span.end and self._period.end > span.start:
+            periods.add(self._period)
+        rest, start = [], span.start
+        for period in sorted(periods):
+            rest.append((start, min(period.start, until)))
+            start = period.end
+        rest.append((start, until))
+        # Newest first: if lines are left out, then those that ended long ago.
+        for period in sorted((each for each in periods if each.start < until), reverse=True):
+            lines = dict(self._stored(period, choice))
+            for key, line in self._open.items() if period == self._period else ():
+                if choice.takes(key):
+                    newer = {m: each for m, each in line.items() if m in choice.metrics or not choice.metrics}
+                    if key in lines:
+                        overlay_line(lines[key], newer, period)
+                    else:
+                        lines[key] = newer
+            yield from _within(lines.items(), span.start, until)
+        for period in reversed(self._periods(coarse, span)):
+            if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:
+                stored = list(self._stored(period, choice))
+                for start, end in ranges:
+                    yield from _within(stored, start, end)
+
+    def _periods(self, tier: Tier, span: Span) -> list[Span]:
+        query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
+        return [tier.period(at) for (at,) in self._select(query, tier.width, tier.period(span.start).start, span.end)]
+
+    def _stored(self, period: Span, choice: Choice) -> Iterator[tuple[Key, Line]]:
+        query = "SELECT kind, owner, part, series FROM lines WHERE width = ? AND start = ?"
+        values: list[object] = [period.width, period.start]
+        if choice.kind is not None:
+            query, values = f"{query} AND kind = ?", [*values, choice.kind]
+            if len(choice.owner_ids) == 1:
+                query, values = f"{query} AND owner = ?", [*values, *choice.owner_ids]
+        for kind, owner_id, part, packed in self._select(query, *values):
+            if choice.takes(key := Key(kind, owner_id, part)):
+                yield key, _unpacked(packed, period, choice.metrics)
+
+    # ---- the file ------------------------------------------------------------------------------------
+
+    def _connect(self) -> sqlite3.Connection | None:
+        if self._database is not None:
+            return self._database
+        try:
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._database = database = sqlite3.connect(self.path, check_same_thread=False)
+            database.text_factory = lambda text: text.decode(errors="replace")
+            choose_locking_mode(database, self.path)
+            database.executescript(_SCHEMA)
+            if self._period is None:
+                self._replay(database)
+        except (sqlite3.Error, OSError) as error:
+            self.close()
+            self._failed(error)
+        return self._database
+
+    def _replay(self, database: sqlite3.Connection) -> None:
+        for (row,) in database.execute("SELECT extract FROM journal ORDER BY rowid"):
+            with contextlib.suppress(ValueError, TypeError, zlib.error, DecodeError):
+                span, lines = unpack(HistoryExtract.FromString(zlib.decompress(row)), LINES_MAX)
+                self._take(span, lines)
+                self._until_tick = span.end
+
+    def _select(self, query: str, *values: object) -> list[Any]:
+        try:
+            return database.execute(query, values).fetchall() if (database := self._connect()) else []
+        except sqlite3.Error as error:
+            self._failed(error)
+            return []
+
+    def _change(self, change: Callable[[sqlite3.Connection], object]) -> None:
+        """In one transaction."""
+        try:
+            if database := self._connect():
+                with database:
+                    change(database)
+                self._complained = ""
+        except sqlite3.Error as error:
+            self._failed(error)
+
+    def _failed(self, error: Exception) -> None:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGED:
+            logger.warning("the history in %s is damaged (%s); starting a new one", self.path, error)
+            self.delete()
+        elif str(error) != self._complained:
+            logger.warning("the history in %s cannot be kept (%s); recent values stay in memory", self.path, error)
+            self._complained = str(error)
+
+
+def _journal(database: sqlite3.Connection, extract: HistoryExtract) -> None:
+    database.execute("INSERT INTO journal VALUES (?)", [zlib.compress(extract.SerializeToString(), 1)])
+    # A clock that keeps going back would never end the period.
+    database.execute("DELETE FROM journal WHERE rowid <= last_insert_rowid() - ?", [2 * PERIOD_CELLS])
+
+
+def _fits(line: Line, newer: Line) -> bool:
+    return len(line.keys() | newer.keys()) <= METRICS_MAX
+
+
+def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Line:
+    """A damaged row is a gap."""
+    try:
+        return unpack_line(packed, period, metrics)
+    except (ValueError, TypeError):
+        return {}
+
+
+def _within(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
+    for key, line in lines:
+        if cut := {metric: piece for metric, each in line.items() if (piece := each.cut(start, end)).measured}:
+            yield key, cut
+
+
+def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -> Lines:
+    """Lays the lines over those that the period has, and returns the result. Makes room first."""
+    if not lines:
+        return {}
+    where = (period.width, period.start)
+    (size_bytes,) = database.execute(
+        "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", where
+    ).fetchone()
+    whole, rows = {}, []
+    for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
+        query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
+        before = database.execute(query, (*where, *key)).fetchone()
+        line = _unpacked(before[0], period) if before else {}
+        overlay_line(line, newer, period)
+        packed = pack_line(line)
+        grown_bytes = len(packed) - len(before[0]) if before else len(packed) + 2 * len(key.part) + ROW_OVERHEAD_BYTES
+        if size_bytes + grown_bytes <= tier.bytes_max // 2:  # no period takes all others with it
+            size_bytes += grown_bytes
+            whole[key] = line
+            rows.append((*where, *key, packed))
+    database.execute("REPLACE INTO periods (width, start, bytes) VALUES (?, ?, ?)", (*where, size_bytes))
+    _prune(database, tier)
+    database.executemany("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?)", rows)
+    return whole
+
+
+def _prune(database: sqlite3.Connection, tier: Tier) -> None:
+    periods_max, size_bytes = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1, 0
+    newest_first = "SELECT start, bytes FROM periods WHERE width = ? ORDER BY written DESC"
+    for index, (start, own_bytes) in enumerate(database.execute(newest_first, [tier.width]).fetchall()):
+        size_bytes += own_bytes
+        if index >= periods_max or size_bytes > tier.bytes_max:
+            database.execute("DELETE FROM periods WHERE width = ? AND start = ?", (tier.width, start))
+            database.execute("DELETE FROM lines WHERE width = ? AND start = ?", (tier.width, start))

@@ -1,0 +1,45 @@
+"""Which hosts keep a host's summary, and what they lack of it. Pure.
+
+A host's keepers are those that follow it in the ring of ids. So each host sends to two and keeps about two, whatever
+the size of the cluster, and the leader has no part in it.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Sequence
+
+from daemon.monitoring.history.series import DAY_TICKS, KEPT_TICKS, Span, span_over
+from daemon.monitoring.history.store import SUMMARY
+from daemon.state.pending_reasons import ZONE_LABEL
+from proto.objects_pb2 import Node
+
+KEEPERS = 2
+CANDIDATES_MAX = 8
+
+
+def candidates(own_id: str, nodes: Sequence[Node]) -> list[Node]:
+    """In the order in which to try them. The first is in another zone, if one of them is."""
+    zone = next((_zone(node) for node in nodes if node.meta.id == own_id), "")
+    others = (node for node in nodes if node.meta.id != own_id)
+    ring = heapq.nsmallest(CANDIDATES_MAX, others, key=lambda node: (node.meta.id < own_id, node.meta.id))
+    elsewhere = next((node for node in ring if _zone(node) != zone), None)
+    return sorted(ring, key=lambda node: node is not elsewhere)
+
+
+def _zone(node: Node) -> str:
+    return node.meta.labels.get(ZONE_LABEL, "")
+
+
+def next_span(kept_until: int, first: int, recorded_until: int) -> Span | None:
+    """What to send to a keeper next; None if it is up to date. `first`: the oldest tick that the host may have."""
+    fine, coarse = SUMMARY.fine, SUMMARY.coarse
+    end = recorded_until - recorded_until % fine.width
+    if kept_until > end:  # the clock was set back
+        kept_until = end - fine.width
+    start = max(kept_until, first, end - KEPT_TICKS)
+    if start >= end:
+        return None
+    fine_from = fine.period(end - DAY_TICKS).start
+    tier, end = (coarse, fine_from) if start < fine_from else (fine, end)
+    return span_over(start, min(end, tier.period(start).end), tier.width)

@@ -1,0 +1,142 @@
+"""Metrics of the whole cluster. Only the leader serves them, so that no sum counts them twice.
+
+All are gauges of the stored state: the next leader goes on with the same values."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterator
+
+import trio
+
+from daemon.agent.volumes.metrics import volume_labels
+from daemon.leader.context import VoterContext
+from daemon.node.metrics import Family, Owner, Sample, family
+from daemon.state.services import is_job, serving_wanted
+from daemon.state.tasks import alive, serving
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate
+from raft.store import Store
+
+TASKS_AT_ONCE_MAX = 500  # are read before the event loop gets a turn
+
+_HELP = {
+    "service_tasks_wanted": "Tasks that a service should have. Jobs are left out.",
+    "service_tasks_running": "Tasks of a service that run.",
+    "service_tasks_ready": "Tasks of a service that are ready for traffic.",
+    "service_tasks_pending": "Tasks of a service that wait for a host.",
+    "cluster_rollout_state": "1 for the state of a service's rollout, while it is not done.",
+    "cluster_job_last_run_failed": "1 if the last finished run of a job failed.",
+    "cluster_job_last_success_timestamp_seconds": "Unix time at which the last successful run of a job ended.",
+    "cluster_host_up": "1 while the leader hears from a host.",
+    "cluster_host_active": "1 unless a host is cordoned or drained, by hand or for maintenance.",
+    "cluster_voters": "Hosts with a vote.",
+    "cluster_voters_up": "Hosts with a vote that the leader hears from.",
+    "cluster_volume_problems": "Problems of a volume, as `fairway volume ls` shows them.",
+    "cluster_certificate_expiry_timestamp_seconds": "Unix time at which the certificate of a route expires.",
+    "cluster_certificate_failures": "Orders of a certificate for routes that failed in a row.",
+}
+Found = Iterator[tuple[str, Sample]]
+
+
+class ClusterMetrics:
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._revision = -1
+        self._samples: dict[str, list[Sample]] = {}
+
+    async def refresh(self) -> None:
+        store = self._voter.store
+        if not self._leads():
+            self._revision, self._samples = -1, {}
+        elif (revision := store.revision) != self._revision:
+            samples = defaultdict(list)
+            async for service, tasks in with_tasks(store, list(store.table(objects.Service))):
+                for name, sample in _of_service(service, tasks):
+                    samples[name].append(sample)
+            for found in (_of_hosts, _of_volumes, _of_certificates):
+                for name, sample in found(store):
+                    samples[name].append(sample)
+                await trio.lowlevel.checkpoint()
+            self._revision, self._samples = revision, samples
+
+    def __call__(self) -> list[Family]:
+        if not self._leads():
+            return []
+        return [family(f"fairway_{name}", help, self._samples.get(name, ())) for name, help in _HELP.items()]
+
+    def _leads(self) -> bool:
+        return self._voter.leadership.current is not None and self._voter.member.status().quorum
+
+
+async def with_tasks(
+    store: Store, services: list[objects.Service]
+) -> AsyncIterator[tuple[objects.Service, list[objects.Task]]]:
+    read = 0
+    for service in services:
+        tasks = list(store.table(objects.Task).by("service", service.meta.id))
+        yield service, tasks
+        if (read := read + len(tasks) + 1) >= TASKS_AT_ONCE_MAX:
+            read = 0
+            await trio.lowlevel.checkpoint()
+
+
+def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
+    owner = Owner(tenant_of(service), service.app)
+    labels = {"tenant": owner.tenant, "app": owner.app, "service": service.meta.name}
+    values: dict[str, float] = {}
+    if not is_job(service.spec):
+        states = Counter(task.status.state for task in tasks if alive(task))
+        values["service_tasks_wanted"] = serving_wanted(service, tasks)
+        values["service_tasks_running"] = states[objects.TASK_STATE_RUNNING]
+        values["service_tasks_ready"] = sum(map(serving, tasks))
+        values["service_tasks_pending"] = states[objects.TASK_STATE_PENDING]
+    elif not service.spec.job.once:
+        for run in service.runs:
+            if run.outcome in (objects.JobRun.OUTCOME_SUCCEEDED, objects.JobRun.OUTCOME_FAILED):
+                values["cluster_job_last_run_failed"] = run.outcome == objects.JobRun.OUTCOME_FAILED
+            if run.outcome == objects.JobRun.OUTCOME_SUCCEEDED:
+                values["cluster_job_last_success_timestamp_seconds"] = run.finished_unix_ms / 1000
+    for name, value in values.items():
+        yield name, Sample(labels, value, "", owner)
+    if service.rollout.state not in (objects.Rollout.STATE_UNSPECIFIED, objects.Rollout.STATE_DONE):
+        state = objects.Rollout.State.Name(service.rollout.state).removeprefix("STATE_").lower()
+        yield "cluster_rollout_state", Sample({**labels, "state": state}, 1, "", owner)
+
+
+def _of_hosts(store: Store) -> Found:
+    voters = []
+    for node in store.table(objects.Node):
+        labels, up = {"host": node.meta.name}, node.state == objects.NODE_STATE_READY
+        held_back = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
+        yield "cluster_host_up", Sample(labels, up)
+        yield "cluster_host_active", Sample(labels, not held_back)
+        if node.voter:
+            voters.append(up)
+    yield "cluster_voters", Sample({}, len(voters))
+    yield "cluster_voters_up", Sample({}, sum(voters))
+
+
+def _of_volumes(store: Store) -> Found:
+    for volume in store.table(objects.Volume):
+        owner = Owner(tenant_of(volume), volume.app)
+        yield (
+            "cluster_volume_problems",
+            Sample(volume_labels(*owner, volume.meta.name), len(volume.problems), "", owner),
+        )
+
+
+def _of_certificates(store: Store) -> Found:
+    for each in store.table(Certificate):
+        if not (each.issuer or each.own.secret):  # no route needs it, so it is not renewed
+            continue
+        owner = Owner(tenant_of(each))
+        labels = {"tenant": owner.tenant, "name": each.meta.name}
+        if each.issuer:
+            yield "cluster_certificate_failures", Sample(labels, each.failures, "", owner)
+        if end_unix_ms := (each if each.issuer else each.own).not_after_unix_ms:
+            yield (
+                "cluster_certificate_expiry_timestamp_seconds",
+                Sample(labels, end_unix_ms / 1000, "", owner),
+            )

@@ -1,0 +1,78 @@
+"""Targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import trio
+
+from daemon.monitoring.metrics.cluster import TASKS_AT_ONCE_MAX, with_tasks
+from daemon.node.identity.authority import cluster_of
+from daemon.node.metrics import Owner, Visible
+from daemon.state.task_spec import spec_of
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
+from proto.rules.addresses import place_text
+from proto.rules.paths import is_stretched
+from proto.rules.scraping import CLUSTER_LABEL, METRICS_PATH, query_parameters, without_query
+from raft.store import Store
+
+Group = dict[str, Any]
+
+
+def _host_address(store: Store, node: objects.Node) -> str:
+    """Between sites only the overlay is both unambiguous and encrypted."""
+    return node.network.tunnel_address if is_stretched(cluster_of(store)) else node.address
+
+
+async def host_targets(store: Store, visible: Visible) -> list[Group]:
+    """Hosts that are down too, so that `up` tells of them."""
+    groups, cluster = [], cluster_of(store).meta.name
+    for number, node in enumerate(list(store.table(objects.Node))):
+        if number % TASKS_AT_ONCE_MAX == 0:
+            await trio.lowlevel.checkpoint()
+        if port := node.description.metrics_port.number:
+            role = objects.NodeRole.Name(node.role).removeprefix("NODE_ROLE_").lower()
+            labels = {CLUSTER_LABEL: cluster, "instance": node.meta.name, "__meta_fairway_host_role": role}
+            labels |= _meta_labels("host", node.meta.labels) if visible(Owner()) else {}
+            groups.append({"targets": [place_text(_host_address(store, node), port)], "labels": labels})
+    return groups
+
+
+async def service_targets(store: Store, visible: Visible, boundary: FaultBoundary = NO_BOUNDARY) -> list[Group]:
+    """The running tasks, ready or not, of services with `x-fairway.metrics`."""
+    groups: list[Group] = []
+    services = {each.meta.id: each for each in store.table(objects.Service) if each.spec.HasField("metrics")}
+    boundary.keep_only(services)
+    shown = [each for each in services.values() if visible(Owner(tenant_of(each), each.app))]
+    async for service, tasks in with_tasks(store, shown):
+        groups += boundary.run(service.meta.id, _targets_of, store, service, tasks) or ()
+    return groups
+
+
+def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.Task]) -> list[Group]:
+    groups, cluster = [], cluster_of(store).meta.name
+    served, name = service.spec.metrics, service.meta.name
+    common = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
+    common |= {"__metrics_path__": without_query(served.path) or METRICS_PATH}
+    common |= {f"__param_{key}": value for key, value in query_parameters(served.path)[0].items()}
+    common |= {"__scheme__": "https" if served.tls else "http"} | _meta_labels("service", service.meta.labels)
+    for task in tasks:
+        node = store.get(objects.Node, task.node_id)
+        on_host = spec_of(task).container.host_network
+        if node is None or task.status.state != objects.TASK_STATE_RUNNING or not (on_host or spec_of(task).networks):
+            continue
+        labels = {"instance": f"{service.app}/{task.meta.name}", "slot": str(task.slot), "task": task.meta.id}
+        labels |= {"host": node.meta.name, "__meta_fairway_host_address": node.address}
+        labels |= {"__meta_fairway_task_ready": str(task.status.ready).lower()}
+        target = place_text(_host_address(store, node) if on_host else task.address, served.port)
+        groups.append({"targets": [target], "labels": common | labels})
+    return groups
+
+
+def _meta_labels(kind: str, labels: Mapping[str, str]) -> dict[str, str]:
+    """One name that Prometheus cannot take would make it refuse the whole list."""
+    return {f"__meta_fairway_{kind}_label_{re.sub('[^A-Za-z0-9_]', '_', key)}": labels[key] for key in sorted(labels)}

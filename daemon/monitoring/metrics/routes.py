@@ -1,0 +1,59 @@
+"""What this host's proxy has counted, as metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from daemon.network.ingress.traffic import Totals, Traffic
+from daemon.node.metrics import Family, Owner, Sample
+from net.proxy.model import INGRESS
+from net.proxy.traffic import Counts, Flow
+from spec.app import DEFAULT_TENANT
+
+
+class RouteMetrics:
+    def __init__(self, traffic: Traffic) -> None:
+        self._traffic = traffic
+        self._totals: Totals = {}, {}
+
+    async def refresh(self) -> None:
+        self._totals = await self._traffic.totals()
+
+    def __call__(self) -> Iterator[Family]:
+        return route_metrics(*self._totals)
+
+
+def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, str], int]) -> Iterator[Family]:
+    """`answered`: by the full name of a route and a status. The routes in the cluster bound the number of series."""
+    requests: list[Sample] = []
+    durations: list[Sample] = []
+    for flow, each in sorted(counts.items()):
+        service, route, caller = flow
+        labels, owner = {"service": service, "route": route, "caller": caller}, _owner(service)
+        if caller != INGRESS and _owner(caller).tenant != owner.tenant:
+            owner = Owner()  # it names two tenants
+        requests += [Sample({**labels, "status": name}, count, "", owner) for name, count in each.by_class.items()]
+        total = max(each.within_ms.values(), default=0)
+        buckets = {f"{bound / 1000:g}": count for bound, count in sorted(each.within_ms.items())} | {"+Inf": total}
+        durations += [Sample({**labels, "le": bound}, count, "_bucket", owner) for bound, count in buckets.items()]
+        durations += [Sample(labels, each.sum_ms / 1000, "_sum", owner), Sample(labels, total, "_count", owner)]
+    own = []
+    for (name, status), count in sorted(answered.items()):
+        service, _, route = name.rpartition("/")
+        own.append(Sample({"service": service, "route": route, "code": status}, count, "", _owner(service)))
+    yield Family("fairway_http_requests_total", "counter", "Requests that routes passed on to services.", requests)
+    yield Family("fairway_http_request_seconds", "histogram", "Time until a service had answered.", durations)
+    yield Family(
+        "fairway_http_proxy_responses_total",
+        "counter",
+        "Requests that the ingress answered itself: redirects, refusals, fixed responses and gateway errors.",
+        own,
+    )
+
+
+def _owner(service: str) -> Owner:
+    """Of [TENANT/]APP/SERVICE."""
+    if not service:
+        return Owner()
+    tenant, app, _ = [DEFAULT_TENANT, "", *service.split("/")][-3:]
+    return Owner(tenant or DEFAULT_TENANT, app)

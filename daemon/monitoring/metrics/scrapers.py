@@ -1,0 +1,155 @@
+"""Who asks for metrics, and what they may see. A voter looks in its store; a worker asks a voter and remembers."""
+
+from __future__ import annotations
+
+import hmac
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+
+import grpc
+import trio
+from cryptography import x509
+
+from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.rights import rights_of
+from daemon.agent.session.connection import Leader
+from daemon.leader.context import VoterContext, require_voter
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import PeerIdentity, PeerKind, check_issued_by, parse_peer
+from daemon.node.identity.identity import Identity
+from daemon.node.join_port.limits import Tally
+from daemon.node.metrics import Visible
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.peers import Peers
+from proto.accounts_pb2 import Account
+from proto.formats import tickets
+from proto.metrics_pb2 import CheckScraperReply, CheckScraperRequest
+from proto.process import clock
+from proto.process.grpc_trio import call
+from proto.rules.roles import Verb
+from raft.store import Store
+
+FRESH_S = 60.0  # for which a worker believes an answer. Revocations reach it at once, through its session.
+STALE_S_MAX = 24 * 3600.0  # while no voter answers, which is when metrics matter most
+VOTER_S_MAX = 1.5
+VOTERS_ASKED_MAX = 4
+REMEMBERED_MAX = 4096  # credentials
+WRONG_PER_MINUTE_MAX = 30  # from one address, that a worker asks voters about
+_UNKNOWN = "the cluster does not know this token"
+_Key = tuple[str, str, bytes]
+
+
+def check_scraper(store: Store, asked: CheckScraperRequest, now_unix_ms: int) -> CheckScraperReply:
+    """Pure."""
+    if asked.kind not in (PeerKind.ACCOUNT.value, PeerKind.OPERATOR.value):
+        return CheckScraperReply(refusal="a host's certificate gives no access to metrics")
+    if asked.HasField("secret"):
+        account = store.get(Account, asked.name) or Account()
+        proven = hmac.compare_digest(tickets.digest(asked.secret), account.secret_sha256)
+        if not proven or account.kind != Account.KIND_TOKEN or asked.kind != PeerKind.ACCOUNT.value:
+            return CheckScraperReply(refusal=_UNKNOWN)
+    try:
+        rights = rights_of(store, PeerIdentity(PeerKind(asked.kind), asked.name), now_unix_ms)
+    except Refused as refused:
+        return CheckScraperReply(refusal=refused.message)
+    scopes = [CheckScraperReply.Scope(tenant=each.tenant, app=each.app) for each in rights.with_verb(Verb.VIEW)]
+    return CheckScraperReply(scopes=scopes, expires_unix_ms=rights.expires_unix_ms)
+
+
+class ScrapersApi:
+    def __init__(self, voter: VoterContext | None) -> None:
+        self._voter = voter
+
+    async def check_scraper(self, request: CheckScraperRequest, caller: Caller) -> CheckScraperReply:
+        return check_scraper(require_voter(self._voter).store, request, clock.unix_ms())
+
+
+class Scrapers:
+    def __init__(
+        self,
+        identity: Identity,
+        revocations: RevocationMemory,
+        store: Store | None,
+        peers: Peers,
+        voters: Callable[[], Sequence[Leader]],
+    ) -> None:
+        """`store` is None on a worker. `voters`: whom it asks, in this order."""
+        self._identity, self._revocations, self._store = identity, revocations, store
+        self._peers, self._voters = peers, voters
+        self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
+        self._wrong = Tally(WRONG_PER_MINUTE_MAX, 60_000, REMEMBERED_MAX)
+
+    async def admit(self, authorization: str, certificate_der: bytes | None, address: str) -> Visible:
+        """For each request, since a connection may outlast its credential. Raises Refused."""
+        asked = self._by_certificate(certificate_der) if certificate_der and not authorization else _by(authorization)
+        if self._store is not None:
+            reply = check_scraper(self._store, asked, clock.unix_ms())
+        else:
+            reply = await self._remembered(asked, address)
+        if reply.refusal:
+            raise Refused(reply.refusal, Kind.DENIED)
+        self._revocations.check(PeerIdentity(PeerKind(asked.kind), asked.name))
+        if 0 < reply.expires_unix_ms <= clock.unix_ms():
+            raise Refused("this credential has expired; ask an admin for a new one", Kind.DENIED)
+        if not reply.scopes:
+            raise Refused("this account has no role; it needs to be a viewer", Kind.DENIED)
+        scopes = {(each.tenant, each.app) for each in reply.scopes}
+        if ("", "") in scopes:
+            return lambda _: True
+        return lambda owner: owner in scopes or (owner.tenant, "") in scopes
+
+    def _by_certificate(self, der: bytes) -> CheckScraperRequest:
+        try:
+            peer, certificate = parse_peer(der, self._identity.cluster_id), x509.load_der_x509_certificate(der)
+            issuer = self._identity.issuer_of(certificate)
+            if issuer is None:
+                raise ValueError("this certificate is from a CA that has been replaced")
+            check_issued_by(certificate, issuer, clock.unix_ms())
+        except ValueError as error:
+            raise Refused(str(error), Kind.DENIED) from error
+        return CheckScraperRequest(kind=peer.kind.value, name=peer.name)
+
+    async def _remembered(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
+        key, now_s = (asked.kind, asked.name, tickets.digest(asked.secret)), trio.current_time()
+        since_s, known = self._known.get(key, (now_s, None))
+        if known is not None and now_s - since_s < FRESH_S:
+            return known
+        if known is None and self._wrong.wait_ms(address, now_s * 1000):
+            raise Refused(f"too many wrong credentials came from {address}; try again in a minute", Kind.EXHAUSTED)
+        reply = await self._ask(asked)
+        if reply is None and known is not None and now_s - since_s < STALE_S_MAX:
+            return known
+        self._known.pop(key, None)
+        if reply is None:
+            raise Refused("this worker reaches no voter that could check the credential", Kind.UNAVAILABLE)
+        if reply.refusal:
+            self._wrong.note(address, now_s * 1000)
+        else:
+            self._known[key] = now_s, reply
+            if len(self._known) > REMEMBERED_MAX:
+                self._known.popitem(last=False)
+        return reply
+
+    async def _ask(self, asked: CheckScraperRequest) -> CheckScraperReply | None:
+        for voter in list({each.node_id: each for each in self._voters()}.values())[:VOTERS_ASKED_MAX]:
+            stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
+            try:
+                return await call(stub.CheckScraper(asked, timeout=VOTER_S_MAX))  # type: ignore[arg-type]
+            except grpc.aio.AioRpcError:
+                continue
+        return None
+
+
+def _by(authorization: str) -> CheckScraperRequest:
+    # The discovery of Prometheus 2.42 leaves out the scheme unless the configuration names it.
+    scheme, _, token = authorization.rpartition(" ")
+    if not token or scheme.strip().lower() not in ("bearer", ""):
+        problem = "send a viewer's token as `Authorization: Bearer TOKEN`, or its certificate"
+        raise Refused(f"{problem}; `fairway auth token create NAME --role viewer` makes a token", Kind.DENIED)
+    if tickets.kind_of(token) != tickets.TOKEN:
+        raise Refused("this is not a token of `fairway auth token create`", Kind.DENIED)
+    try:
+        ticket = tickets.decode(tickets.TOKEN, token)
+    except ValueError as error:
+        raise Refused(str(error), Kind.DENIED) from error
+    return CheckScraperRequest(kind=PeerKind.ACCOUNT.value, name=ticket.account_id, secret=ticket.secret)

@@ -1,0 +1,148 @@
+"""Pages of events and of audit records, newest first."""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterator
+from dataclasses import replace
+from operator import attrgetter
+
+from daemon.access.admission import Access
+from daemon.access.audit.filtering import is_shown
+from daemon.access.audit.index import AuditIndex
+from daemon.access.history import may_see_event
+from daemon.monitoring.events.archive import EventArchive
+from daemon.monitoring.events.filter import EventFilter, Place
+from daemon.monitoring.summaries.queries import has_words, limit_of, words_of
+from daemon.monitoring.summaries.yielding import InTurns
+from daemon.node.errors import Refused
+from daemon.state import lookup
+from proto import objects_pb2 as objects
+from proto.audit_pb2 import AuditRecord, ListAuditRequest
+from proto.summaries_pb2 import Summary, SummaryPage
+from proto.summaries_pb2 import SummaryQuery as Query
+from raft.store import Store
+from spec.audit import record_line
+
+LOOKED_AT_MAX = 20_000  # for one page, which is short then
+_NUMBER_MAX = (1 << 60) - 1  # keys count down from it
+_KEY = re.compile(r"([0-9a-f]{15}) (\S+)")
+_EVENT_KEY = re.compile(r"([0-9a-f]{15}) ([0-9a-f]{15})")
+_BAD_KEY = "`after` must be the `next` of a page of the same kind"
+
+
+def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
+    """Lets the file's indexes leave out other tenants and apps. It does not replace `may_see_event`."""
+    grants = access.rights.with_verb(access.verb)
+    tenants = {access.tenant} if access.confined else {grant.tenant for grant in grants}
+    apps = {grant.app for grant in grants}
+    app = wanted.app or (apps.pop() if len(apps) == 1 else "")
+    return replace(wanted, tenants=() if "" in tenants else tuple(sorted(tenants)), app=app)
+
+
+async def newest_events(
+    archive: EventArchive, store: Store, access: Access, wanted: EventFilter, count: int, start: Place | None = None
+) -> tuple[list[tuple[Place, objects.Event]], Place | None]:
+    """Up to `count` that the caller may see, and where to go on; None at the end."""
+    found: list[tuple[Place, objects.Event]] = []
+    wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
+    while looked_at < max(LOOKED_AT_MAX, 2 * count):
+        events, start = await archive.read(wanted, start, step, newest_first=True)
+        found += [each async for each in InTurns(events) if may_see_event(store, access, each[1])]
+        if len(found) > count:
+            return found[:count], found[count - 1][0]
+        if start is None:
+            break
+        looked_at, step = looked_at + min(step, archive.READ_MAX), archive.READ_MAX
+    return found, start
+
+
+async def event_page(archive: EventArchive, store: Store, access: Access, query: Query) -> SummaryPage:
+    start = None
+    if query.after:
+        if (key := _EVENT_KEY.fullmatch(query.after)) is None:
+            raise Refused(_BAD_KEY)
+        start = _NUMBER_MAX - int(key[1], 16), _NUMBER_MAX - int(key[2], 16)
+    node_id = lookup.find_node(store, query.node).meta.id if query.node else ""
+    if node_id and query.id not in ("", node_id):
+        return SummaryPage()
+    wanted = EventFilter(
+        kind=query.event_kind,
+        app=query.app,
+        service=query.service,
+        subject_id=query.id or node_id,
+        since_unix_ms=query.since_unix_ms,
+        until_unix_ms=query.until_unix_ms,
+        warnings=query.problems,
+        words=words_of(query),
+    )
+    found, rest = await newest_events(archive, store, access, wanted, limit_of(query), start)
+    page = SummaryPage(next=_event_key(rest) if rest is not None else "")
+    for place, event in found:
+        page.rows.add(
+            key=_event_key(place),
+            id=event.subject_id,
+            name=event.subject,
+            tenant=event.tenant,
+            app=event.app,
+            problem=(event.message or event.action) if event.warning else "",
+            created_unix_ms=event.unix_ms,
+            event=event,
+        )
+    return page
+
+
+async def audit_page(index: AuditIndex, access: Access, query: Query) -> SummaryPage:
+    """`access`: as for ListAudit."""
+    store = index.store
+    await index.catch_up()
+    request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
+    page, words, looked_at, last_key = SummaryPage(), words_of(query), 0, ""
+    async for key, identifier in InTurns(_records_after(index, query.after)):
+        if len(page.rows) == limit_of(query) or looked_at == LOOKED_AT_MAX:
+            page.next = last_key
+            break
+        looked_at, last_key = looked_at + 1, key
+        record = store.get(AuditRecord, identifier)
+        if record is None or (query.problems and record.outcome == record.OUTCOME_ALLOWED):
+            continue
+        if query.id not in ("", *(each.id for each in record.objects)) or not is_shown(store, access, request, record):
+            continue
+        if not words or has_words(words, record_line(record)):
+            page.rows.append(_audit_row(key, record))
+    return page
+
+
+def _records_after(index: AuditIndex, after: str) -> Iterator[tuple[str, str]]:
+    """Keys and ids, in the order of the keys."""
+    entries = index.entries
+    end = len(entries)
+    if after:
+        if (key := _KEY.fullmatch(after)) is None:
+            raise Refused(_BAD_KEY)
+        end = bisect_right(entries, _NUMBER_MAX - int(key[1], 16), key=attrgetter("revision"))
+    together: list[tuple[str, str]] = []  # of one transaction
+    for position in range(end - 1, -1, -1):
+        entry = entries[position]
+        together.append((f"{_NUMBER_MAX - entry.revision:015x} {entry.id}", entry.id))
+        if not position or entries[position - 1].revision != entry.revision:
+            yield from (each for each in sorted(together) if each[0] > after)
+            together = []
+
+
+def _audit_row(key: str, record: AuditRecord) -> Summary:
+    return Summary(
+        key=key,
+        id=record.meta.id,
+        name=record.action,
+        tenant=record.meta.tenant,
+        app=record.app,
+        problem=record.reason,
+        created_unix_ms=record.unix_ms,
+        audit=record,
+    )
+
+
+def _event_key(place: Place) -> str:
+    return " ".join(f"{_NUMBER_MAX - number:015x}" for number in place)

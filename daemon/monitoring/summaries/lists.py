@@ -1,0 +1,316 @@
+"""Pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import Any
+
+from daemon.monitoring.summaries.problems import last_run, node_problem, service_problem, volume_problem
+from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
+from daemon.monitoring.summaries.tallies import Tallies, task_problem
+from daemon.monitoring.summaries.yielding import InTurns
+from daemon.network.ingress.listing import list_routes
+from daemon.network.ingress.route_names import RouteNames
+from daemon.state import lookup
+from daemon.state.services import is_job
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import age_key, ended, is_history
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto import summaries_pb2 as summaries
+from proto.http_pb2 import RouteView
+from proto.rollouts_pb2 import Rollout
+from proto.summaries_pb2 import Problem, Summary, SummaryPage
+from proto.summaries_pb2 import SummaryQuery as Query
+from raft.store import Store
+from raft.view import whole
+
+Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it is on the page
+
+
+class Lists:
+    """For one answer to one caller. Whoever sees a service sees its tasks, so they are not checked one by one."""
+
+    def __init__(self, store: Store, tallies: Tallies, leader_id: str) -> None:
+        self.store, self.tallies, self.leader_id = store, tallies, leader_id
+        self._tasks = whole(store).table(objects.Task)
+
+    @cached_property
+    def services(self) -> dict[str, objects.Service]:
+        return {service.meta.id: service for service in self.store.table(objects.Service)}
+
+    async def page(self, query: Query) -> SummaryPage:
+        """Raises Refused for an unknown node."""
+        if query.kind == Query.KIND_TASK:
+            matches, total = await self._task_matches(query)
+        else:
+            matching = {
+                Query.KIND_NODE: self._nodes,
+                Query.KIND_APP: self._apps,
+                Query.KIND_SERVICE: self._services,
+                Query.KIND_VOLUME: self._volumes,
+                Query.KIND_ROUTE: self._routes,
+            }[query.kind]
+            matches = await matching(query)
+            total = len(matches)
+        page, limit, after = SummaryPage(total=total), limit_of(query), query.after
+        first = heapq.nsmallest(limit + 1, (each for each in matches if each[0] > after), key=lambda each: each[0])
+        async for key, make_row in InTurns(first[:limit]):
+            page.rows.append(make_row())
+            page.rows[-1].key = key
+        page.next = page.rows[-1].key if len(first) > limit else ""
+        return page
+
+    # ---- which objects match --------------------------------------------------------------------------
+
+    def _named(self, kind: type[Any], query: Query) -> list[Any]:
+        table = self.store.table(kind)
+        found = filter(None, [table.get(query.id)]) if query.id else table
+        return [each for each in found if query.app in ("", app_of(each))]
+
+    def _node_id(self, query: Query) -> str:
+        return lookup.find_node(self.store, query.node).meta.id if query.node else ""
+
+    def _node_name(self, node_id: str) -> str:
+        node = whole(self.store).get(objects.Node, node_id)
+        return node.meta.name if node is not None else ""
+
+    async def _nodes(self, query: Query) -> list[Match]:
+        found: list[Match] = []
+        words, node_id = words_of(query), self._node_id(query)
+        async for node in InTurns(self._named(objects.Node, query)):
+            meta = node.meta
+            if node_id not in ("", meta.id) or (query.problems and node_problem(node) is None):
+                continue
+            if not words or has_words(words, meta.name, meta.id, node.address, *_labels(meta)):
+                found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
+        return found
+
+    async def _apps(self, query: Query) -> list[Match]:
+        words = words_of(query)
+        return [
+            (_key(app), partial(self._app_row, app))
+            async for app in InTurns(self._named(objects.App, query))
+            if has_words(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
+        ]
+
+    async def _services(self, query: Query) -> list[Match]:
+        found: list[Match] = []
+        words = words_of(query)
+        async for service in InTurns(self._named(objects.Service, query)):
+            meta = service.meta
+            if query.service not in ("", meta.name) or (query.problems and self._problem(service) is None):
+                continue
+            if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
+                continue
+            name, image = f"{service.app}/{meta.name}", service.spec.container.image
+            if not words or has_words(words, name, meta.id, image, *_labels(meta)):
+                found.append((_key(service), partial(self._service_row, service)))
+        return found
+
+    async def _volumes(self, query: Query) -> list[Match]:
+        found: list[Match] = []
+        words, node_id = words_of(query), self._node_id(query)
+        async for volume in InTurns(self._named(objects.Volume, query)):
+            meta = volume.meta
+            if node_id not in ("", volume.node_id) or (query.problems and volume_problem(volume) is None):
+                continue
+            if has_words(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
+                found.append((_key(volume), partial(self._volume_row, volume)))
+        return found
+
+    async def _routes(self, query: Query) -> list[Match]:
+        found: list[Match] = []
+        words = words_of(query)
+        async for view in InTurns(list_routes(self.store, RouteNames(self.store))):
+            row = _route_row(view)
+            if query.app not in ("", row.app) or query.service not in ("", row.route.service):
+                continue
+            if (row.problem or not query.problems) and has_words(words, row.name, view.host + row.route.path):
+                found.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
+        return found
+
+    async def _task_matches(self, query: Query) -> tuple[list[Match], int]:
+        """At least those of the page and one more, and how many there are in all."""
+        chosen = self._chosen_tasks(query)
+        services = sorted(
+            (_key(service), service)
+            for service in (self.services.values() if chosen is None else filter(None, map(self.services.get, chosen)))
+            if query.app in ("", service.app) and query.service in ("", service.meta.name)
+        )
+        matches: list[Match] = []
+        total, words, after = 0, words_of(query), query.after
+        async for prefix, service in InTurns(services):
+            tally = self.tallies.of(service)
+            if query.problems and not tally.troubled_count:
+                continue
+            on_page = len(matches) <= limit_of(query) and prefix >= after[: len(prefix)]
+            if not (on_page or words or query.problems or chosen is not None):
+                total += tally.task_count - (0 if query.ended else tally.history_count)
+                continue
+            tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
+            async for task in InTurns(tasks):
+                if self._is_wanted(task, query, words):
+                    total += 1
+                    if on_page and (key := _task_key(prefix, task)) > after:
+                        matches.append((key, partial(self._task_row, task)))
+        return matches, total
+
+    def _chosen_tasks(self, query: Query) -> dict[str, list[objects.Task]] | None:
+        """By service, where the query names a task or a node."""
+        node_id = self._node_id(query)
+        if not (query.id or node_id):
+            return None
+        chosen: dict[str, list[objects.Task]] = {}
+        for task in [self._tasks.get(query.id)] if query.id else self._tasks.by("node", node_id):
+            if task is not None and node_id in ("", task.node_id):
+                chosen.setdefault(task.service_id, []).append(task)
+        return chosen
+
+    def _is_wanted(self, task: objects.Task, query: Query, words: tuple[str, ...]) -> bool:
+        if (not (query.ended or query.id) and is_history(task)) or (query.problems and not task_problem(task)):
+            return False
+        if not words:
+            return True
+        meta, host = task.meta, self._node_name(task.node_id)
+        return has_words(words, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image)
+
+    # ---- their rows -----------------------------------------------------------------------------------
+
+    def _problem(self, service: objects.Service) -> Problem | None:
+        return service_problem(service, self.tallies.of(service))
+
+    def _node_row(self, node: objects.Node) -> Summary:
+        tasks = [task for task in self._tasks.by("node", node.meta.id) if task.service_id in self.services]
+        reserved = [spec_of(task).resources for task in tasks if not ended(task)]
+        details = summaries.NodeSummary(
+            role=node.role,
+            state=node.state,
+            state_since_unix_ms=node.state_since_unix_ms,
+            availability=node.availability,
+            leader=node.meta.id == self.leader_id,
+            voter=node.voter,
+            address=node.address,
+            fairway_version=node.description.fairway_version,
+            task_count=len(reserved),
+            cpu_millis=node.description.cpu_millis,
+            cpu_reserved_millis=sum(each.cpu_reserved_millis for each in reserved),
+            memory_bytes=node.description.memory_bytes,
+            memory_reserved_bytes=sum(each.memory_reserved_bytes for each in reserved),
+        )
+        return _row(node, _message(node_problem(node)), node=details)
+
+    def _app_row(self, app: objects.App) -> Summary:
+        services = self.store.table(objects.Service).by("app", (app.meta.tenant, app.meta.name))
+        tallies = [self.tallies.of(service) for service in services if not is_job(service.spec)]
+        details = summaries.AppSummary(
+            service_count=len(services),
+            wanted=sum(tally.wanted for tally in tallies),
+            ready=sum(tally.ready for tally in tallies),
+            job_count=len(services) - len(tallies),
+            updated_unix_ms=app.meta.updated_unix_ms,
+        )
+        worst = min(filter(None, map(self._problem, services)), key=lambda each: (each.kind, each.name), default=None)
+        return _row(app, f"{worst.name}: {worst.message}" if worst else "", app_summary=details)
+
+    def _service_row(self, service: objects.Service) -> Summary:
+        tally, problem, run = self.tallies.of(service), self._problem(service), last_run(service)
+        details = summaries.ServiceSummary(
+            kind=service.spec.kind,
+            image=service.spec.container.image,
+            wanted=tally.wanted,
+            running=tally.running,
+            ready=tally.ready,
+            updated=tally.updated,
+            generation=service.generation,
+            rollout=service.rollout.state,
+            rollout_message=service.rollout.message,
+            removing=service.removing,
+            last_run=run.outcome if run else objects.JobRun.OUTCOME_NONE,
+            failed_task_id=problem.task_id if problem else "",
+            ports=[port for port in service.spec.ports if port.published],
+            updated_unix_ms=service.meta.updated_unix_ms,
+        )
+        return _row(service, _message(problem), service=details)
+
+    def _task_row(self, task: objects.Task) -> Summary:
+        status = task.status
+        details = summaries.TaskSummary(
+            service=task.service,
+            service_id=task.service_id,
+            slot=task.slot,
+            node=self._node_name(task.node_id),
+            node_id=task.node_id,
+            state=status.state,
+            desired=task.desired,
+            ready=status.ready,
+            health=status.health,
+            message=status.message or task.desired_message,
+            exit_code=status.exit_code,
+            attempt=task.attempt,
+            generation=task.generation,
+            image=spec_of(task).container.image,
+            address=task.address,
+            started_unix_ms=status.started_unix_ms,
+            finished_unix_ms=status.finished_unix_ms,
+        )
+        return _row(task, task_problem(task), task=details)
+
+    def _volume_row(self, volume: objects.Volume) -> Summary:
+        details = summaries.VolumeSummary(
+            node=self._node_name(volume.node_id),
+            node_id=volume.node_id,
+            pool=volume.pool,
+            size_bytes=volume.size_bytes,
+            copy_count=len(volume.copies),
+            snapshot_count=len(volume.snapshots),
+            moving=volume.HasField("move"),
+            removing=volume.removing,
+        )
+        return _row(volume, _message(volume_problem(volume)), volume=details)
+
+
+def _route_row(view: RouteView) -> Summary:
+    app, service, label = view.name.split("/")[-3:]
+    details = summaries.RouteSummary(
+        host=view.host,
+        path=view.route.path or view.route.exact_path or view.route.path_pattern,
+        service=service,
+        tls=view.tls,
+        expires_unix_ms=view.expires_unix_ms,
+        endpoint_count=sum(len(backend.addresses) for backend in view.backends),
+    )
+    return Summary(name=f"{app}/{service}/{label}", tenant=view.tenant, app=app, problem=view.problem, route=details)
+
+
+def _row(stored: Any, problem: str, **details: Any) -> Summary:
+    meta = stored.meta
+    return Summary(
+        id=meta.id,
+        name=meta.name,
+        tenant="" if isinstance(stored, objects.Node) else tenant_of(stored),
+        app=app_of(stored),
+        problem=problem,
+        version=meta.version,
+        created_unix_ms=meta.created_unix_ms,
+        **details,
+    )
+
+
+def _key(stored: Any) -> str:
+    return key_of(tenant_of(stored), app_of(stored), stored.meta.name, identifier=stored.meta.id)
+
+
+def _task_key(service_key: str, task: objects.Task) -> str:
+    created_unix_ms, identifier = age_key(task)
+    return f"{service_key} {task.slot:06} {created_unix_ms:013} {identifier}"
+
+
+def _labels(meta: objects.Meta) -> list[str]:
+    return [f"{name}={value}" for name, value in meta.labels.items()]
+
+
+def _message(problem: Problem | None) -> str:
+    return problem.message if problem is not None else ""

@@ -1,0 +1,106 @@
+"""Sends alerts to webhooks, on the leader."""
+
+from __future__ import annotations
+
+import math
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.monitoring.webhooks.alerts_plan import due, plan_notices, plan_taken
+from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
+from daemon.monitoring.webhooks.message import Message
+from daemon.node.errors import Refused
+from proto.process import clock
+from proto.webhooks_pb2 import Notice, Webhook
+from spec.webhooks import gets_alerts
+
+LOOK_S = 600.0
+GATHER_S = 2.0  # from a change to its message
+PACE_S = 1.0  # between messages; Slack and Telegram take no more in the long run
+RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0, 60.0)  # and the last one from then on
+REFUSED_WAITS_S = (15.0, 60.0, 300.0)  # after a wrong password or the like, which may get an account locked
+REFUSALS_MAX = 5  # in one round
+
+
+class AlertSender:
+    """See alerts_plan.py. A message is repeated only if the leader is lost between its delivery and the next commit."""
+
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+        self._changed = trio.Event()
+
+    def loops(self) -> list[Loop]:
+        return [
+            Loop("alert notices", LOOK_S, self._record, changes_to("alerts", "webhooks", "notices"), share_max=0.2),
+            for_each("alert webhooks", self._context.store, gets_alerts, self._serve),
+        ]
+
+    async def _record(self) -> None:
+        await self._context.leading().writer.carry_out(plan_notices)
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _serve(self, webhook_id: str) -> None:
+        store, failures, repeat_at_s = self._context.store, 0, 0.0
+        while (webhook := store.get(Webhook, webhook_id)) is not None:
+            changed, repeats = self._changed, webhook.type == Webhook.TYPE_ALERTMANAGER
+            repeat = repeats and trio.current_time() >= repeat_at_s
+            found = due(store, webhook, clock.unix_ms(), repeat)
+            if found.messages:
+                if failure := await self._send_all(webhook, repeat):
+                    await self._back_off(webhook, failure, failures)
+                    failures += 1
+                    continue
+                failures, repeat_at_s = 0, trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
+                continue
+            wake_at_s = math.inf if found.again_ms is None else trio.current_time() + found.again_ms / 1000
+            with trio.move_on_at(repeat_at_s if repeats and not repeat else wake_at_s):
+                await changed.wait()
+                await trio.sleep(GATHER_S)
+
+    async def _send_all(self, webhook: Webhook, repeat: bool) -> Answer | None:
+        """The last failure, if any. A message that is refused for what it holds keeps no other from being sent."""
+        context, tried, failures = self._context, set[str](), list[Answer]()
+        while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
+            try:
+                store = await context.current_store()  # a leader that was replaced must not send it too
+            except Refused as refused:
+                return Answer(refused.message, again=True)
+            waiting = due(store, webhook, clock.unix_ms(), repeat).messages
+            message = next((each for each in waiting if not tried.issuperset(one.meta.id for one in each.alerts)), None)
+            if message is None:
+                break
+            tried.update(each.meta.id for each in message.alerts)
+            answer = await deliver(context, webhook, message)
+            if answer.taken:
+                await self._mark(webhook, message)
+            else:
+                failures.append(answer)
+            await note(context, webhook, (failures[-1] if failures else answer).problem)
+            await trio.sleep(0 if answer.again else PACE_S)
+        return failures[-1] if failures else None
+
+    async def _mark(self, webhook: Webhook, message: Message) -> None:
+        """Until it is stored or this host no longer leads, since the message would be sent again otherwise."""
+        while True:
+            try:
+                writer = self._context.leading().writer
+                return await writer.carry_out(lambda store, now: plan_taken(store, webhook, message, now))
+            except Refused:
+                await trio.sleep(PACE_S)
+
+    async def _back_off(self, webhook: Webhook, failure: Answer, failures: int) -> None:
+        """A new alert ends the wait, but not what the receiver has asked for."""
+
+        def notices() -> set[str]:
+            return {each.meta.id for each in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
+
+        known = notices()
+        with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):
+            await trio.sleep(max(failure.retry_after_s, PACE_S))
+            while notices() <= known:
+                await self._changed.wait()

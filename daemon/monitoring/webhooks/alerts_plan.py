@@ -1,0 +1,198 @@
+"""Which alerts a webhook has to hear of, and in which messages. Pure.
+
+A Notice is stored before an alert is sent, marked when the webhook has taken it, and deleted when it has taken the
+alert's end. So any leader knows what is left to do.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+
+from daemon.monitoring.alerts.states import in_order
+from daemon.monitoring.webhooks.message import Message, group_of, name_of, severity_of
+from daemon.state.tenants import tenant_of
+from proto.alerts_pb2 import Alert
+from proto.webhooks_pb2 import Notice, Webhook
+from raft.store import OPERATIONS_MAX, Store
+from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from spec.webhooks import ALERT, gets_alerts
+
+GROUP_INTERVAL_MS = 60_000  # that further changes of a group are gathered for, unless all of it has ended
+UNSENT_KEPT_MS = 86_400_000  # after its end, of an alert that a webhook never took
+UNSENT_MS_MAX = 300_000  # until an alert that a receiver does not take stops the heartbeat
+SEPARATE_MESSAGES_MAX = 5  # more groups at once reach people as one message
+DIGEST_GROUPS_MAX = 1_000
+ALERTMANAGER_GROUPS_MAX = 64  # in one request
+_FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # which match a group's end to its beginning
+
+
+@dataclass(frozen=True)
+class Due:
+    """`again_ms`: until what is held back is due; None where nothing is."""
+
+    messages: Sequence[Message]
+    again_ms: int | None = None
+
+
+def wants(webhook: Webhook, alert: Alert) -> bool:
+    """An alert without a tenant is the cluster's own."""
+    if webhook.confined and alert.meta.tenant != tenant_of(webhook):
+        return False
+    names = {ALERT, f"{ALERT}.{alert.meta.name}", f"{ALERT}.{severity_of(alert)}"}
+    return webhook.only_app in ("", alert.app) and not names.isdisjoint(webhook.events)
+
+
+def is_news_for(store: Store, webhook: Webhook, alert: Alert) -> bool:
+    """Also one that another explains, if the webhook does not get that other one."""
+    if alert.state != Alert.STATE_FIRING or alert.silenced_by or not wants(webhook, alert):
+        return False
+    cause = store.get(Alert, alert.explained_by) if alert.explained_by else None
+    return not alert.explained_by or (cause is not None and not wants(webhook, cause))
+
+
+def plan_notices(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    """Creates those that are missing and deletes the needless ones, as many as fit in one transaction."""
+    builder = TransactionBuilder()
+    for notice, needed in _differences(store, now_unix_ms):
+        (builder.create if needed else builder.delete)(notice)
+        if len(builder) >= OPERATIONS_MAX // 2 or builder.size_bytes >= PLAN_BYTES_MAX:
+            break
+    return builder
+
+
+def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]]:
+    for notice in store.table(Notice):
+        if not _is_needed(store, notice, now_unix_ms):
+            yield notice, False
+    firing = [each for each in store.table(Alert) if each.state == Alert.STATE_FIRING]
+    for webhook in filter(gets_alerts, store.table(Webhook)):
+        for alert in firing:
+            if _notice_id(webhook, alert) not in store.table(Notice) and is_news_for(store, webhook, alert):
+                yield _new_notice(webhook, alert), True
+
+
+def _new_notice(webhook: Webhook, alert: Alert) -> Notice:
+    notice = Notice(webhook_id=webhook.meta.id, alert=alert)
+    notice.meta.id, notice.meta.format = _notice_id(webhook, alert), 1
+    for name in ("reason", "advice", "log_lines"):
+        notice.alert.ClearField(name)
+    return notice
+
+
+def _is_needed(store: Store, notice: Notice, now_unix_ms: int) -> bool:
+    webhook, alert = store.get(Webhook, notice.webhook_id), store.get(Alert, notice.alert.meta.id)
+    if webhook is None or notice.sent_unix_ms:
+        return webhook is not None
+    if alert is None or alert.state == Alert.STATE_FIRING:
+        return alert is not None and is_news_for(store, webhook, alert)
+    return now_unix_ms - alert.resolved_unix_ms < UNSENT_KEPT_MS
+
+
+def _notice_id(webhook: Webhook, alert: Alert) -> str:
+    return f"{webhook.meta.id}-{alert.meta.id}"
+
+
+def _present(store: Store, notice: Notice) -> Alert:
+    """The alert as it is now, in the group in which the webhook knows it and no less severe. One that is gone counts as
+    resolved."""
+    stored = store.get(Alert, notice.alert.meta.id)
+    alert = deepcopy(stored or notice.alert)
+    alert.group = notice.alert.group
+    if alert.state != Alert.STATE_FIRING or alert.silenced_by or alert.severity < notice.alert.severity:
+        alert.severity = notice.alert.severity
+    if stored is None:
+        alert.state = Alert.STATE_RESOLVED
+    return alert
+
+
+def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> Due:
+    """One message for each group that has changed. With `repeat`, also for those that have not."""
+    groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
+    for notice in store.table(Notice).by("webhook", webhook.meta.id):
+        if _is_needed(store, notice, now_unix_ms):
+            groups[group_of(notice.alert)].append((notice, _present(store, notice)))
+    explained: dict[str, list[Alert]] = defaultdict(list)
+    for alert in store.table(Alert) if groups else ():
+        if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
+            explained[alert.explained_by].append(alert)
+    messages, waits_ms = [], []
+    for members in groups.values():
+        alerts = in_order(alert for _, alert in members)
+        firing = [each for each in alerts if each.state == Alert.STATE_FIRING]
+        if not repeat and not any(_has_changed(*each) for each in members):
+            continue
+        quiet_ms = now_unix_ms - max(notice.sent_unix_ms for notice, _ in members)
+        if firing and 0 <= quiet_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
+            waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
+            continue
+        affected = in_order(each for cause in firing for each in explained[cause.meta.id])
+        milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
+        messages.append(Message(firing, alerts[len(firing) :], affected, milder))
+    messages.sort(key=lambda each: (not each.firing, each.severity, each.alerts[0].since_unix_ms, each.group))
+    return Due(_bundled(webhook, messages), min(waits_ms, default=None))
+
+
+def _has_changed(notice: Notice, alert: Alert) -> bool:
+    return not notice.sent_unix_ms or alert.state != Alert.STATE_FIRING or alert.severity > notice.alert.severity
+
+
+def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
+    if webhook.type == Webhook.TYPE_ALERTMANAGER:
+        size, messages = ALERTMANAGER_GROUPS_MAX, sorted(messages, key=lambda each: bool(each.firing))
+    elif webhook.type in _FOR_PROGRAMS or len(messages) <= SEPARATE_MESSAGES_MAX:
+        return messages
+    else:
+        size = DIGEST_GROUPS_MAX
+    return [_joined(messages[start : start + size]) for start in range(0, len(messages), size)]
+
+
+def _joined(messages: Sequence[Message]) -> Message:
+    return Message(
+        [alert for each in messages for alert in each.firing],
+        [alert for each in messages for alert in each.resolved],
+        [alert for each in messages for alert in each.affected],
+        [alert for each in messages for alert in each.superseded],
+    )
+
+
+def plan_taken(store: Store, webhook: Webhook, message: Message, now_unix_ms: int) -> TransactionBuilder:
+    builder = TransactionBuilder()
+    for alert in message.alerts:
+        notice = store.get(Notice, _notice_id(webhook, alert))
+        if alert.state != Alert.STATE_FIRING:
+            if notice is not None:
+                builder.delete(notice)
+            continue
+        is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
+        if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
+            after = deepcopy(notice) or _new_notice(webhook, alert)  # it may have been silenced on its way
+            after.sent_unix_ms, after.alert.severity = now_unix_ms, alert.severity
+            (builder.create if notice is None else builder.update)(after)
+    return builder
+
+
+def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
+    """Empty while all is well. That of the cluster ignores the alerts of apps, which would hide the cluster's death."""
+    for alert in _concerning(webhook, store.table(Alert)):
+        if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
+            return f"held back while the alert {name_of(alert)} fires"
+    for notice in store.table(Notice):
+        if notice.sent_unix_ms or now_unix_ms - notice.meta.created_unix_ms < UNSENT_MS_MAX:
+            continue
+        receiver = store.get(Webhook, notice.webhook_id)
+        if receiver is not None and _owner(receiver) == _owner(webhook):
+            return f"held back while webhook {receiver.meta.name} takes no alerts"
+    return ""
+
+
+def _concerning(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
+    of_apps = webhook.confined or webhook.only_app
+    found = (each for each in alerts if wants(webhook, each) and (of_apps or not each.app))
+    return sorted(found, key=lambda each: (each.since_unix_ms, each.meta.id))
+
+
+def _owner(webhook: Webhook) -> tuple[str, str]:
+    return tenant_of(webhook) if webhook.confined else "", webhook.only_app

@@ -1,0 +1,153 @@
+"""Takes one message to one webhook, by HTTP or mail, and stores how that went."""
+
+from __future__ import annotations
+
+import base64
+import importlib
+import logging
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from copy import deepcopy
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.monitoring.webhooks import http
+from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.formats import Envelope, mail_text, request_for
+from daemon.monitoring.webhooks.message import Message, one_line
+from daemon.node.errors import Refused
+from daemon.node.identity.field_sealing import opened_field
+from daemon.node.outgoing import Guard, is_public
+from daemon.state.address_guards import confined_refusal, refusal
+from daemon.state.rehearsal import is_rehearsal
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.webhooks_pb2 import Webhook
+from raft.schema import kind_of_message
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.rehearsal import HELD_BACK
+from spec.templates import TemplateError
+from spec.webhook_bodies import headers_in
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 60.0
+SAID_CHARACTERS_MAX = 200
+_KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or template
+
+
+async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> Answer:
+    """One try. The answer quotes no secret, and for a tenant nothing that a server in a private network said."""
+    if is_rehearsal(context.store):
+        return Answer(HELD_BACK, again=True)
+    try:
+        opened = {name: opened_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
+    except Refused as refused:
+        return Answer(refused.message)
+    store, url, password = context.store, opened["sealed_url"].decode(), opened["sealed_password"]
+    cluster = next((each.meta.name for each in store.table(objects.Cluster)), "")
+    template, headers = (opened[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
+    envelope = Envelope(webhook, url, cluster, clock.unix_ms(), template, headers_in(headers))
+    addresses: list[str] = []
+
+    def guard(address: str) -> str:
+        addresses.append(address)
+        return confined_refusal(store, address) if webhook.confined else refusal(store, url, address)
+
+    login = base64.b64encode(webhook.user.encode() + b":" + password).decode() if password else ""
+    if webhook.type == Webhook.TYPE_EMAIL:
+        answer = await _mail(message, envelope, password, guard)
+    else:
+        answer = await _request(message, envelope, opened["sealed_secret"], login, guard)
+    if webhook.confined and not all(map(is_public, addresses)):
+        return replace(answer, said="")
+    path = urlsplit(url)._replace(scheme="", netloc="").geturl()
+    keys = _KEY.findall(" ".join((path, template, *envelope.headers.values())))
+    secrets = [path if len(path) > 1 else "", login, password.decode(errors="replace"), *keys]
+    return replace(answer, said=_without(secrets, answer.said))
+
+
+async def _request(message: Message, envelope: Envelope, secret: bytes, login: str, guard: Guard) -> Answer:
+    webhook = envelope.webhook
+    try:
+        request = request_for(message, envelope)
+    except TemplateError as error:
+        return Answer(f"the template cannot be filled in: {error}")
+    headers = {**request.headers, **({"authorization": f"Basic {login}"} if login else {}), **envelope.headers}
+    method = "GET" if webhook.type == Webhook.TYPE_HEARTBEAT else "POST"
+    options = http.Options(headers, webhook.ca_pem, method, use_proxy=not webhook.confined)  # a proxy evades the guard
+    return await http.post(request.url, request.body, secret, guard, options)
+
+
+async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Guard) -> Answer:
+    await trio.to_thread.run_sync(importlib.import_module, f"{__package__}.mail")
+    from daemon.monitoring.webhooks import mail
+
+    webhook, (subject, text) = envelope.webhook, mail_text(message, envelope.cluster)
+    return await mail.send(
+        mail.Server(envelope.url, webhook.user, password, webhook.ca_pem),
+        mail.Mail(webhook.sender, webhook.recipients, subject, text, message.id(webhook.meta.id), envelope.now_unix_ms),
+        guard,
+    )
+
+
+def _without(secrets: Iterable[str], said: str) -> str:
+    for secret in sorted(filter(None, secrets), key=len, reverse=True):
+        said = said.replace(secret, "***")
+    return one_line(said, SAID_CHARACTERS_MAX)
+
+
+def plan_note(store: Store, webhook_id: str, problem: str, audit_revision: int = 0) -> TransactionBuilder:
+    builder, known = TransactionBuilder(), store.get(Webhook, webhook_id)
+    if known is not None and (known.problem != problem or audit_revision > known.audit_revision):
+        after = deepcopy(known)
+        after.problem, after.audit_revision = problem, max(known.audit_revision, audit_revision)
+        builder.update(after)
+    return builder
+
+
+async def note(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:
+    """Stores the problem, for `fairway webhook ls` and `doctor`, and how far the audit log was delivered."""
+    if problem:
+        logger.warning("sending to webhook %s: %s", webhook.meta.name, problem)
+
+    def plan(store: Store, _now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
+        return plan_note(store, webhook.meta.id, problem, audit_revision), None
+
+    leading = context.leadership.current
+    if leading is not None and plan_note(context.store, webhook.meta.id, problem, audit_revision):
+        try:
+            await leading.writer.commit(plan, actor="leader")
+        except Refused as refused:
+            logger.warning("the state of webhook %s was not stored: %s", webhook.meta.name, refused.message)
+
+
+def for_each(
+    name: str, store: Store, chosen: Callable[[Webhook], bool], serve: Callable[[str], Awaitable[None]]
+) -> Loop:
+    """A loop of the leader that runs `serve(id)` for each chosen webhook, so that a slow one delays no other."""
+
+    async def until_removed(webhook_id: str, scope: trio.CancelScope) -> None:
+        with scope:
+            await serve(webhook_id)
+
+    async def run() -> None:
+        serving: dict[str, trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery, store.watch() as batches:
+            while True:
+                wanted = {webhook.meta.id for webhook in store.table(Webhook) if chosen(webhook)}
+                for webhook_id in sorted(serving.keys() - wanted):
+                    serving.pop(webhook_id).cancel()
+                for webhook_id in sorted(wanted - serving.keys()):
+                    serving[webhook_id] = trio.CancelScope()
+                    nursery.start_soon(until_removed, webhook_id, serving[webhook_id])
+                async for batch in batches:
+                    if batch.resync or changes_to("webhooks")(batch):
+                        break
+
+    return Loop(name, LOOK_S, run)

@@ -1,0 +1,132 @@
+"""Sends events and audit records to webhooks. Every voter follows them, and the one that leads sends them."""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Sequence
+
+import trio
+
+from daemon.access.audit.index import PAGE_RECORDS, AuditIndex
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop
+from daemon.monitoring.events.log import EventLog, EventQueue
+from daemon.monitoring.events.plan import RECOVERED
+from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.message import Message
+from daemon.state.history import owner_of_event
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.audit_pb2 import AuditRecord
+from proto.webhooks_pb2 import Webhook
+from raft.schema import Owner
+from spec.app import DEFAULT_TENANT
+from spec.webhooks import ALERT, ALL, AUDIT, WARNING, names_alerts
+
+logger = logging.getLogger(__name__)
+WAITING_MAX = 1_000  # events for one webhook; older ones are dropped
+TOGETHER_MAX = 50  # events in one request
+RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # an hour
+AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # and the last one from then on
+AUDIT_GATHER_S = 1.0  # between requests that are not full, since each one costs a commit
+
+
+def wants(webhook: Webhook, event: objects.Event) -> bool:
+    """Whether it gets this event. One for events always gets that of its own creation, which shows that it works."""
+    if event.kind == ALERT or (webhook.events and all(map(names_alerts, webhook.events))):
+        return False  # see alerts.py
+    if event.subject_id == webhook.meta.id:
+        return event.action == "created"
+    if webhook.confined and (
+        owner_of_event(event) is not Owner.TENANT or (event.tenant or DEFAULT_TENANT) != tenant_of(webhook)
+    ):
+        return False
+    if webhook.only_app not in ("", event.app):
+        return False
+    about_warning = event.warning or event.action == RECOVERED  # who hears of a problem hears of its end
+    meant = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
+    return bool(meant.intersection(webhook.events)) or (about_warning and WARNING in (webhook.events or (WARNING,)))
+
+
+def wants_record(webhook: Webhook, record: AuditRecord) -> bool:
+    if webhook.confined and record.meta.tenant != tenant_of(webhook):
+        return False
+    return webhook.only_app in ("", record.app, *(each.app for each in record.objects))
+
+
+class WebhookSender:
+    """Events that come while a request is under way go together in the next one."""
+
+    def __init__(self, context: VoterContext, events: EventLog) -> None:
+        self._context = context
+        self._events = events
+        self._waiting: dict[str, EventQueue] = {}  # by webhook id, while something is being sent to it
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        _, position = self._events.after(0)
+        async with trio.open_nursery() as nursery:
+            while True:
+                changed = self._events.changed
+                events, position = self._events.after(position)
+                if self._context.leadership.current is not None:
+                    for webhook in self._context.store.table(Webhook):
+                        if wanted := [event for event in events if wants(webhook, event)]:
+                            self._add(nursery, webhook.meta.id, wanted)
+                await changed.wait()
+
+    def _add(self, nursery: trio.Nursery, webhook_id: str, events: Sequence[objects.Event]) -> None:
+        if webhook_id not in self._waiting:
+            self._waiting[webhook_id] = EventQueue(WAITING_MAX)
+            nursery.start_soon(self._send_waiting, webhook_id)
+        self._waiting[webhook_id].extend(events)
+
+    async def _send_waiting(self, webhook_id: str) -> None:
+        waiting = self._waiting[webhook_id]
+        try:
+            while waiting and (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
+                await self._send(webhook, waiting.take(TOGETHER_MAX))
+        except Exception:
+            logger.exception("sending events to a webhook failed")
+        finally:
+            del self._waiting[webhook_id]
+
+    async def _send(self, webhook: Webhook, events: Sequence[objects.Event]) -> None:
+        """Until they are taken, or no further try is worth it. Those of a rehearsal are dropped."""
+        for wait_s in (*RETRY_WAITS_S, 0.0):
+            answer = await deliver(self._context, webhook, Message(events=events))
+            await note(self._context, webhook, answer.problem)
+            store = self._context.store
+            if not answer.again or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
+                return
+            await trio.sleep(max(wait_s, answer.retry_after_s))
+
+
+class AuditSender:
+    """Each webhook stores how far it got, so the next leader goes on from there. No answer makes it skip a record."""
+
+    def __init__(self, context: VoterContext, index: AuditIndex) -> None:
+        self._context = context
+        self._index = index
+
+    def loop(self) -> Loop:
+        return for_each("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
+
+    async def _send_all(self, webhook_id: str) -> None:
+        context, index, revision, failures = self._context, self._index, 0, 0
+        while (webhook := context.store.get(Webhook, webhook_id)) is not None:
+            added, revision = index.added, max(revision, webhook.audit_revision)
+            page = index.page(revision, functools.partial(wants_record, webhook))
+            if page.records:
+                answer = await deliver(context, webhook, Message(records=page.records))
+                await note(context, webhook, answer.problem, 0 if answer.problem else page.revision)
+                if answer.problem:
+                    await trio.sleep(answer.wait_s(AUDIT_RETRY_WAITS_S, failures))
+                    failures += 1
+                    continue
+            revision, failures = page.revision, 0
+            if not index.has_more(revision):
+                await added.wait()
+            await trio.sleep(AUDIT_GATHER_S if len(page.records) in range(1, PAGE_RECORDS) else 0)

@@ -1,0 +1,49 @@
+"""Requests a URL at intervals while all is well, for a service that raises the alarm when the requests stop."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop
+from daemon.monitoring.webhooks.alerts_plan import why_no_heartbeat
+from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.message import Message
+from daemon.node.errors import Refused
+from proto.process import clock
+from proto.webhooks_pb2 import Webhook
+
+RETRY_S = 10.0
+FAILING_MS_MAX = 300_000
+
+
+class Heartbeats:
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+
+    def loop(self) -> Loop:
+        store = self._context.store
+        return for_each("heartbeats", store, lambda each: each.type == Webhook.TYPE_HEARTBEAT, self._serve)
+
+    async def _serve(self, webhook_id: str) -> None:
+        while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
+            began_s, interval_s = trio.current_time(), webhook.interval_ms / 1000
+            answer = await self._beat(webhook)
+            if answer.problem != webhook.problem:
+                await note(self._context, webhook, answer.problem)
+            await trio.sleep_until(began_s + (answer.wait_s([RETRY_S], 0) if answer.again else interval_s))
+
+    async def _beat(self, webhook: Webhook) -> Answer:
+        try:
+            store = await self._context.current_store()  # confirmed by a majority
+            failing = self._context.leading().failing
+        except Refused as refused:
+            return Answer(refused.message, again=True)
+        now_unix_ms = clock.unix_ms()
+        for name, failure in failing.items():  # such as the one that would raise an alert
+            if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
+                return Answer(f"held back while the leader's loop {name!r} fails", again=True)
+        if why := why_no_heartbeat(store, webhook, now_unix_ms):
+            return Answer(why, again=True)
+        return await deliver(self._context, webhook, Message())

@@ -1,0 +1,184 @@
+"""One e-mail through an SMTP server. Only a leader that sends mail imports this."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import smtplib
+import socket
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from email import policy
+from email.message import EmailMessage
+from email.utils import formatdate
+from typing import Any
+from urllib.parse import urlsplit
+
+import trio
+
+from daemon.monitoring.webhooks.answer import Answer
+from daemon.node.outgoing import CONNECT_S_MAX, AddressRefused, Guard, addresses_of, describe_failure, trust
+from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
+
+TRY_S_MAX = 45.0  # servers delay their greeting, and scan a message before they take it
+QUIT_S_MAX = 1.0
+ANSWER_LINES_MAX = 1_000  # of one connection
+_SEVEN_BITS = policy.SMTP.clone(cte_type="7bit")
+
+
+@dataclass(frozen=True)
+class Mail:
+    sender: str
+    recipients: Sequence[str]
+    subject: str  # one line
+    text: str
+    id: str  # the same in every try, so that mailboxes drop a duplicate
+    unix_ms: int
+
+    def encoded(self) -> bytes:
+        message = EmailMessage(_SEVEN_BITS)
+        message["From"], message["To"] = f"Fairway <{self.sender}>", ", ".join(self.recipients)
+        message["Subject"] = self.subject
+        message["Date"] = formatdate(self.unix_ms / 1000, usegmt=True)
+        message["Message-ID"] = f"<{self.id}@{self.sender.rpartition('@')[2]}>"
+        message["Auto-Submitted"] = "auto-generated"
+        message.set_content(self.text, cte="quoted-printable")
+        return message.as_bytes()
+
+
+@dataclass(frozen=True)
+class Server:
+    url: str
+    user: str = ""
+    password: bytes = field(default=b"", repr=False)
+    ca_pem: str = ""
+
+
+async def send(server: Server, mail: Mail, refused: Guard) -> Answer:
+    """One try."""
+    host, port = urlsplit(server.url).hostname or "", port_of(server.url)
+    try:
+        with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
+            try:
+                return await trio.to_thread.run_sync(
+                    _converse,
+                    socket.fromfd(connection.fileno(), connection.family, connection.type),
+                    server,
+                    mail,
+                    abandon_on_cancel=True,
+                    limiter=trio.CapacityLimiter(1),
+                )
+            finally:
+                with contextlib.suppress(OSError):
+                    connection.shutdown(socket.SHUT_RDWR)  # ends a thread that was abandoned
+    except AddressRefused as error:
+        return Answer(str(error))
+    except (trio.TooSlowError, TimeoutError):
+        return Answer(f"{host} does not answer within {TRY_S_MAX:.0f} s", again=True)
+    except (OSError, UnicodeError) as error:
+        return Answer(describe_failure(host, error), again=True)
+
+
+async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketType:
+    for address in addresses[:-1]:
+        with contextlib.suppress(OSError), trio.move_on_after(CONNECT_S_MAX):
+            return (await trio.open_tcp_stream(address, port)).socket
+    return (await trio.open_tcp_stream(addresses[-1], port)).socket
+
+
+class _Session(smtplib.SMTP):
+    """On a connection that is open already, to an address that the guard has seen."""
+
+    def __init__(self, connection: socket.socket, host: str, own_name: str) -> None:
+        super().__init__(local_hostname=own_name)
+        self.sock, self._host, self._lines = connection, host, 0
+
+    def getreply(self) -> tuple[int, bytes]:
+        if self.file is None and self.sock is not None:
+            self.file = self.sock.makefile("rb")
+            self._read_line, self.file.readline = self.file.readline, self._counted_line  # type: ignore[method-assign]
+        return super().getreply()
+
+    def _counted_line(self, size: Any = -1) -> bytes:
+        self._lines += 1
+        if self._lines > ANSWER_LINES_MAX:
+            raise OSError("its answer does not end")
+        return self._read_line(size)
+
+
+class _Declined(Exception):
+    def __init__(self, what: str, reply: tuple[int, bytes]) -> None:
+        self.what, (self.code, self.said) = what, reply
+
+
+def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, bytes]:
+    if reply[0] not in codes:
+        raise _Declined(what, reply)
+    return reply
+
+
+def _converse(connection: socket.socket, server: Server, mail: Mail) -> Answer:
+    """Blocking. Raises OSError."""
+    parts, own_name = urlsplit(server.url), socket.gethostname()
+    host = parts.hostname or ""
+    if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
+        own_name = mail.sender.rpartition("@")[2]
+    connection.settimeout(TRY_S_MAX)
+    with contextlib.closing(_Session(connection, host, own_name)) as session:
+        try:
+            if parts.scheme == IMPLICIT_TLS:
+                session.sock = trust(server.ca_pem).wrap_socket(connection, server_hostname=host)
+            _expect("the connection", session.getreply(), 220)
+            session.ehlo_or_helo_if_needed()
+            if parts.scheme == STARTTLS:
+                if not session.has_extn("starttls"):
+                    return Answer(f"{host} offers no STARTTLS; use {PLAIN_SMTP}:// to send without TLS and login")
+                session.starttls(context=trust(server.ca_pem))
+                session.ehlo_or_helo_if_needed()
+            if server.user and (problem := _log_in(session, server)):
+                return Answer(f"{host} {problem}")
+            return _hand_over(session, host, mail)
+        except _Declined as error:
+            return _declined(host, error.what, error.code, error.said)
+        except smtplib.SMTPResponseException as error:
+            return _declined(host, "the session", error.smtp_code, error.smtp_error)
+
+
+def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> Answer:
+    words = said if isinstance(said, str) else said.decode(errors="replace")
+    problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
+    return Answer(problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=words)
+
+
+def _log_in(session: _Session, server: Server) -> str:
+    """Why it was not tried, or "". smtplib's own login takes only ASCII, and tries a wrong password several times."""
+    offered, user = session.esmtp_features.get("auth", "").upper().replace("=", " ").split(), server.user.encode()
+    if not isinstance(session.sock, ssl.SSLSocket):
+        return "gets no password without TLS"
+    if "PLAIN" in offered:
+        steps = ["AUTH PLAIN", b"\0".join((b"", user, server.password))]
+    elif "LOGIN" in offered:
+        steps = ["AUTH LOGIN", user, server.password]
+    else:
+        return "offers no login by PLAIN or LOGIN"
+    for number, step in enumerate(steps, start=1):
+        line = base64.b64encode(step).decode() if isinstance(step, bytes) else str(step)
+        _expect("the login", session.docmd(line), 235 if number == len(steps) else 334)
+    return ""
+
+
+def _hand_over(session: _Session, host: str, mail: Mail) -> Answer:
+    _expect(f"the sender {mail.sender}", session.mail(mail.sender), 250)
+    replies = {each: session.rcpt(each) for each in mail.recipients}
+    declined = {each: reply for each, reply in replies.items() if reply[0] not in (250, 251)}
+    if len(declined) == len(replies):
+        raise _Declined("all recipients", min(declined.values()))
+    code, said = _expect("the message", session.data(mail.encoded()), 250)
+    with contextlib.suppress(OSError):  # it has the message
+        assert session.sock is not None
+        session.sock.settimeout(QUIT_S_MAX)
+        session.quit()
+    if declined:
+        return _declined(host, ", ".join(declined), *min(declined.values()), partly=True)
+    return Answer(status=f"status {code}", said=said.decode(errors="replace"))

@@ -1,0 +1,1 @@
+"""Connects the cluster to the outside: ingress, addresses, policies, sites and regions."""

@@ -1,0 +1,214 @@
+"""The leader's loop: one task for each address of the cluster, so that a slow hook delays no other."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to
+from daemon.network.addresses.dns_hosts import HostChoice, of_family
+from daemon.network.addresses.dns_regions import NOTE_EVERY_S, OtherRegions, note_name, note_of
+from daemon.network.addresses.hooks.runner import HookFailed
+from daemon.network.addresses.plan import Runs
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.field_sealing import opened_field
+from daemon.node.ids import new_id
+from daemon.state.cluster_addresses import holder_of
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.rehearsal import is_rehearsal
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import AddressStatus, ClusterAddress
+from proto.regions_pb2 import Region
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.watch import ChangeBatch
+from spec.cluster_address import variables_of
+
+logger = logging.getLogger(__name__)
+
+HOOK_S_MAX, NOTE_S_MAX = 60.0, 15.0
+PAUSE_S = 1.0  # between the rounds of a name: what changes meanwhile goes into one update
+HEARD_S_MAX = 10.0
+LOOK_S_MAX = 60.0
+
+RunHook = Callable[[str, Sequence[str], Mapping[str, str], float], Awaitable[str]]
+HeardAt = Callable[[str], float | None]  # by a region's id: when it last answered this leader
+
+
+class AddressKeeper:
+    def __init__(self, voter: VoterContext, run_hook: RunHook, heard_s: HeardAt) -> None:
+        self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
+
+    def loop(self) -> Loop:
+        return Loop("cluster addresses", LOOK_S_MAX, self._work, wakes=changes_to("addresses"))
+
+    async def _work(self) -> None:
+        """For as long as there is any."""
+        store, kept = self._voter.store, dict[str, _Kept]()
+        async with store.watch() as batches, trio.open_nursery() as nursery:
+            while True:
+                present = store.table(ClusterAddress).by_id()
+                for key in sorted(kept.keys() - present.keys()):
+                    kept.pop(key).scope.cancel()
+                for key in sorted(present.keys() - kept.keys()):
+                    kept[key] = _Kept(self._voter, present[key], self._run_hook, self._heard_s)
+                    nursery.start_soon(kept[key].run)
+                if not kept:
+                    return
+                for each in kept.values():
+                    each.changed.set()
+                while not _matters(await anext(batches)):
+                    pass
+
+
+def _matters(batch: ChangeBatch) -> bool:
+    tables = ("addresses", "nodes", "regions", "clusters")
+    return batch.resync or any(each.table in tables or each.id.startswith(FLOATING_PREFIX) for each in batch.changes)
+
+
+class _Kept:
+    """One address, for one time in office."""
+
+    def __init__(self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, heard_s: HeardAt) -> None:
+        self.scope, self.changed = trio.CancelScope(), trio.Event()
+        self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
+        self._address = address
+        self._status = AddressStatus()  # as it is to be stored
+        self._status.CopyFrom(address.status)
+        self._hosts, self._regions, self._runs = HostChoice(), OtherRegions(address.dns_name), Runs()
+        self._note_needed = trio.Event()
+
+    async def run(self) -> None:
+        with self.scope:
+            async with trio.open_nursery() as nursery:
+                if self._address.all_regions:
+                    nursery.start_soon(self._keep_notes)
+                while True:
+                    self.changed = trio.Event()
+                    wake_at_s = await self._round()
+                    await trio.sleep(PAUSE_S if self._address.dns_name else PAUSE_S_MIN)
+                    with trio.move_on_at(min(wake_at_s, trio.current_time() + LOOK_S_MAX)):
+                        await self.changed.wait()
+
+    async def _round(self) -> float:
+        """Returns when the next one is due."""
+        store = self._voter.store
+        self._address = address = store.get(ClusterAddress, self._address.meta.id) or self._address
+        if is_rehearsal(store):
+            self._status = AddressStatus(held=True)
+            await self._store_status()
+            return float("inf")
+        self._status.held = False
+        wanted = self._plan_name(store) if address.dns_name else await self._plan_floating(store)
+        await self._store_status()
+        if not address.hook:
+            return float("inf")
+        if self._runs.due_at_s(wanted) <= trio.current_time():
+            await self._publish(wanted)
+            await self._store_status()
+        return 0.0 if self._regions.awaited else min(self._runs.due_at_s(wanted), self._hosts.wake_at_s)
+
+    async def _plan_floating(self, store: Store) -> list[str]:
+        with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose one
+            while (holder := holder_of(store, self._address.ip)) is None:
+                await store.changed(store.revision)
+        self._set_hosts([holder] if holder is not None else [])
+        return list(self._status.hosts)
+
+    def _plan_name(self, store: Store) -> list[str]:
+        address, status, regions = self._address, self._status, self._regions
+        chosen = self._hosts.choose(store, address, trio.current_time())
+        self._set_hosts([store.table(objects.Node).by_id()[each] for each in chosen])
+        status.addresses[:] = of_family((each for found in chosen.values() for each in found), address)
+        if address.all_regions:
+            regions.follow(store.table(Region), self._is_heard)
+            status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
+            status.awaited_regions[:] = [each for each in regions.awaited if each in regions.silent]
+            if regions.needs_note:
+                self._note_needed.set()
+            else:
+                status.note_problem = ""
+        return [] if regions.awaited else of_family([*status.addresses, *regions.addresses], address)
+
+    def _set_hosts(self, nodes: list[objects.Node]) -> None:
+        nodes.sort(key=lambda node: node.meta.name)
+        self._status.host_ids[:] = [node.meta.id for node in nodes]
+        self._status.hosts[:] = [node.meta.name for node in nodes]
+
+    def _is_heard(self, region_id: str) -> bool:
+        heard_s = self._heard_s(region_id)
+        return heard_s is not None and trio.current_time() - heard_s < HEARD_S_MAX
+
+    async def _publish(self, wanted: list[str]) -> None:
+        address, status = self._address, self._status
+        verb = ("assign", address.ip) if address.ip else ("set", f"{address.dns_name}.")
+        try:
+            await self._hook([*verb, *wanted], HOOK_S_MAX)
+        except HookFailed as failure:
+            self._runs.failed(wanted, trio.current_time())
+            if status.hook_problem != str(failure):
+                logger.warning("the hook of address %s failed: %s", address.meta.name, failure)
+            status.hook_problem = str(failure)
+        else:
+            self._runs.succeeded(wanted, trio.current_time())
+            if status.published != wanted or status.hook_problem:
+                logger.info("%s leads to %s", address.ip or address.dns_name, ", ".join(wanted))
+            status.published[:], status.hook_problem = wanted, ""
+
+    async def _keep_notes(self) -> None:
+        """Only while regions do not hear each other. It never backs off: the others judge this region by it."""
+        while True:
+            while not self._regions.needs_note:
+                self._note_needed = trio.Event()
+                await self._note_needed.wait()
+            began_s = trio.current_time()
+            try:
+                await self._exchange_notes()
+                self._status.note_problem = ""
+            except HookFailed as failure:
+                self._regions.witness_failed(trio.current_time())
+                self._status.note_problem = str(failure)
+            self.changed.set()
+            await trio.sleep_until(began_s + NOTE_EVERY_S)
+
+    async def _exchange_notes(self) -> None:
+        """Raises HookFailed."""
+        dns_name, regions = self._address.dns_name, self._regions
+        own, note = note_name(dns_name, cluster_of(self._voter.store).region), note_of(new_id(), self._status.addresses)
+        await self._hook(["set-txt", own, *note], NOTE_S_MAX)
+        for name in list(regions.silent):
+            asked_s = trio.current_time()
+            if regions.read(name, await self._texts(note_name(dns_name, name)), asked_s):
+                if note[0] not in await self._texts(own):
+                    raise HookFailed("`get-txt` does not print what `set-txt` has just written")
+                logger.warning("region %s is dark, and is left out of %s", name, dns_name)
+                regions.leave_out(name)
+
+    async def _texts(self, name: str) -> list[str]:
+        return [each.strip('"') for each in (await self._hook(["get-txt", name], NOTE_S_MAX)).split()]
+
+    async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
+        address = self._address
+        variables = variables_of(opened_field(self._voter.identity, address, "sealed_env").decode(errors="replace"))
+        if address.dns_name:
+            variables["FAIRWAY_TTL"] = str(address.ttl_s)
+        elif (holder := self._voter.store.get(objects.Node, self._status.host_ids[0])) is not None:
+            variables["FAIRWAY_HOST_ADDRESS"] = holder.public_address or holder.address
+        return await self._run_hook(address.hook, arguments, variables, seconds_max)
+
+    async def _store_status(self) -> None:
+        def plan(store: Store, *_: object) -> tuple[TransactionBuilder, None]:
+            builder, changed = TransactionBuilder(), ClusterAddress()
+            if (stored := store.get(ClusterAddress, self._address.meta.id)) is not None:
+                changed.CopyFrom(stored)
+                changed.status.CopyFrom(self._status)
+                changed.status.SetInParent()
+                builder.update(changed)
+            return builder, None
+
+        stored = self._voter.store.get(ClusterAddress, self._address.meta.id)
+        if stored is not None and (stored.status != self._status or not stored.HasField("status")):
+            await self._voter.leading().writer.commit(plan, "leader")

@@ -1,0 +1,101 @@
+"""Which hosts of this cluster a DNS name leads to, and by which addresses. Pure, but for its notes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from ipaddress import ip_address
+
+from daemon.node.identity.authority import cluster_of
+from daemon.state.cluster_addresses import allowed_hosts, is_private, proxy_fails, usable_addresses
+from daemon.state.leases import FLOATING_PREFIX, lease_id
+from daemon.state.routes import serves_ingress
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.paths import address_from, is_stretched
+from raft.store import Store
+
+ADDRESS_LABEL = "ingress-address"
+HOSTS_MAX = 8  # of one cluster: answers must stay small
+RETURN_S = 30.0  # for which a host must be well again before it returns
+RETURN_S_MAX = 600.0  # doubled for one that fails again within this time
+_HOST_STOPS = (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED)
+
+
+class HostChoice:
+    """Of one name. It remembers the hosts that it has taken out, so that one which comes and goes stays out."""
+
+    def __init__(self) -> None:
+        self._return_s: dict[str, float | None] = {}  # by node id: when it may return; None: it is not well yet
+        self._dropped: dict[str, tuple[float, float]] = {}  # when it was last taken out, and for how long
+
+    @property
+    def wake_at_s(self) -> float:
+        return min((each for each in self._return_s.values() if each is not None), default=float("inf"))
+
+    def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
+        """Addresses by node id. Voters come first, since they serve the API too; then those that it has already."""
+        allowed, listed = allowed_hosts(address), set(address.status.host_ids)
+        up = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
+        self._note(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
+        # A proxy that reports an error may still serve its last configuration, which is better than nothing.
+        tiers: list[Iterable[objects.Node]] = [
+            (node for node in up if not proxy_fails(node) and node.meta.id not in self._return_s),
+            (node for node in up if not proxy_fails(node)),
+            up,
+        ]
+        chosen: dict[str, list[str]] = {}
+        for nodes in tiers:
+            for node in sorted(nodes, key=lambda each: (not each.voter, each.meta.id not in listed, each.meta.name)):
+                if len(chosen) == HOSTS_MAX:
+                    break
+                if found := of_family(addresses_of(store, node), address):
+                    chosen[node.meta.id] = found
+            if chosen:
+                break
+        for node_id in chosen:
+            self._return_s.pop(node_id, None)
+        return chosen
+
+    def _note(self, store: Store, listed: Collection[str], well: Collection[str], now_s: float) -> None:
+        for node_id in listed:
+            if node_id not in well and node_id not in self._return_s:
+                at_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
+                again = now_s - at_s < hold_s + RETURN_S_MAX
+                self._dropped[node_id] = now_s, min(2 * hold_s, RETURN_S_MAX) if again else RETURN_S
+                self._return_s[node_id] = None
+        for node_id, (_, hold_s) in list(self._dropped.items()):
+            if node_id not in store.table(objects.Node):
+                del self._dropped[node_id]
+                self._return_s.pop(node_id, None)
+            elif node_id in self._return_s:
+                return_s = (self._return_s[node_id] or now_s + hold_s) if node_id in well else None
+                self._return_s[node_id] = return_s
+                if return_s is not None and return_s <= now_s:
+                    del self._return_s[node_id]
+
+
+def addresses_of(store: Store, node: objects.Node) -> list[str]:
+    """As the world reaches it: one of each family, a public one if it has any. Its label overrides that."""
+    if label := node.meta.labels.get(ADDRESS_LABEL):
+        return usable_addresses(label.replace(",", " ").split())[:2]
+    if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
+        return []
+    leases = store.table(objects.Lease)
+    own = [each for each in node.description.addresses if lease_id(FLOATING_PREFIX + each) not in leases]
+    best: dict[int, str] = {}
+    for each in (*(each for each in usable_addresses([main, *own]) if not is_private(each)), main):
+        best.setdefault(ip_address(each).version, each)
+    return list(best.values())
+
+
+def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
+    """Sorted, and each once."""
+    versions = {ClusterAddress.FAMILY_IPV4: (4,), ClusterAddress.FAMILY_IPV6: (6,)}.get(address.family, (4, 6))
+    found = {each for each in map(ip_address, addresses) if each.version in versions}
+    return [str(each) for each in sorted(found, key=lambda each: (each.version, each))]
+
+
+def _takes_traffic(node: objects.Node) -> bool:
+    """The proxy goes on serving while its daemon restarts."""
+    up = node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) and node.life.stop not in _HOST_STOPS
+    return up and node.availability != objects.AVAILABILITY_DRAINING and serves_ingress(node)

@@ -1,0 +1,60 @@
+"""DNS records at Cloudflare (developers.cloudflare.com/api, version 4). Tested only against a stand-in."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+from typing import Any
+
+from daemon.network.addresses.hooks.provider import Failure, Records, possible_zones
+from daemon.network.addresses.hooks.web_api import TTL_S_MIN, WebApi
+
+URL = "https://api.cloudflare.com/client/v4"
+RECORDS_MAX = 1000  # of one name
+AUTOMATIC_TTL = 1  # the only one that a proxied record has
+
+
+class Hook:
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        self._api = WebApi(variables.get("CLOUDFLARE_BASE_URL", URL), variables["CLOUDFLARE_API_TOKEN"], _error_of)
+
+    def replace(self, name: str, records: Records, ttl_s: int) -> None:
+        """A batch deletes first, and spreads record by record. So what is to go has a batch of its own."""
+        path, present = self._records(name)
+        batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
+        proxied = any(each.get("proxied") for each in present if each["type"] in records)
+        ttl_s = AUTOMATIC_TTL if proxied else max(ttl_s, TTL_S_MIN)
+        for kind, values in records.items():
+            old = {_value(each): each for each in present if each["type"] == kind}
+            spare = [each for value, each in old.items() if value not in values]
+            for value in values:
+                fields = {"name": name, "type": kind, "content": f'"{value}"' if kind == "TXT" else value, "ttl": ttl_s}
+                if value not in old and not spare:
+                    batch["posts"].append(fields if kind == "TXT" else {**fields, "proxied": proxied})
+                elif value not in old or (old[value]["ttl"] != ttl_s and not proxied):
+                    batch["patches"].append({**fields, "id": (old.get(value) or spare.pop())["id"]})
+            batch["deletes"] += [{"id": each["id"]} for each in spare]
+        for keys in (("patches", "posts"), ("deletes",)):
+            if part := {key: batch[key] for key in keys if batch[key]}:
+                self._api.post(f"{path}/batch", part)
+
+    def texts(self, name: str) -> list[str]:
+        return [_value(each) for each in self._records(name)[1] if each["type"] == "TXT"]
+
+    def _records(self, name: str) -> tuple[str, list[Any]]:
+        for zone in possible_zones(name):
+            for found in self._api.get("/zones", name=zone)["result"]:
+                path = f"/zones/{found['id']}/dns_records"
+                listed = self._api.call("GET", path, params={"name.exact": name, "per_page": RECORDS_MAX})["result"]
+                return path, [each for each in listed if each["name"] == name]
+        raise Failure(f"the token sees no zone for {name}; it needs the permissions Zone Read and DNS Write")
+
+
+def _value(record: Any) -> str:
+    content: str = record["content"]
+    return content.strip('"') if record["type"] == "TXT" else str(ipaddress.ip_address(content))
+
+
+def _error_of(body: Any) -> tuple[object, str]:
+    first = body["errors"][0]
+    return first["code"], ": ".join(each["message"] for each in (first, *first.get("error_chain", ())))

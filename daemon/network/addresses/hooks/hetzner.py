@@ -1,0 +1,116 @@
+"""Floating IPs and DNS records in the Hetzner Cloud (docs.hetzner.cloud). Tested only against a stand-in."""
+
+from __future__ import annotations
+
+import ipaddress
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from daemon.network.addresses.hooks.provider import Failure, Records, possible_zones
+from daemon.network.addresses.hooks.web_api import TTL_S_MIN, ApiFailure, WebApi
+
+URL = "https://api.hetzner.cloud/v1"
+PER_PAGE, PAGES_MAX = 50, 200
+POLL_S, POLLS_MAX = 1.0, 45
+
+
+class Hook:
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        self._api = WebApi(variables.get("HCLOUD_ENDPOINT", URL), variables["HCLOUD_TOKEN"], _error_of)
+
+    def assign(self, address: str, host: str, host_address: str) -> None:
+        """A Floating IP of version 6 is a whole /64."""
+        wanted = ipaddress.ip_address(address)
+        floating = next(
+            (each for each in self._all("floating_ips") if wanted in ipaddress.ip_network(each["ip"])), None
+        )
+        if floating is None:
+            raise Failure(f"the token's project has no Floating IP {address}")
+        server, actions = self._server(host, host_address), f"/floating_ips/{floating['id']}/actions"
+        if floating["server"] == server:
+            return
+        try:
+            self._act("POST", f"{actions}/assign", {"server": server})
+        except ApiFailure as failure:
+            if failure.code != "floating_ip_assigned":
+                raise
+            self._act("POST", f"{actions}/unassign")
+            self._act("POST", f"{actions}/assign", {"server": server})
+
+    def replace(self, name: str, records: Records, ttl_s: int) -> None:
+        """Each type is an RRSet of its own. One that goes comes last."""
+        (rrsets, label), ttl_s = self._place(name), max(ttl_s, TTL_S_MIN)
+        for kind, values in sorted(records.items(), key=lambda each: not each[1]):
+            path = f"{rrsets}/{label}/{kind}"
+            old = self._rrset(path)
+            new = [{"value": f'"{each}"' if kind == "TXT" else each} for each in values]
+            if old is None:
+                if values:
+                    self._act("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
+            elif not values:
+                self._act("DELETE", path)
+            else:
+                if sorted(_values(old)) != sorted(values):
+                    self._act("POST", f"{path}/actions/set_records", {"records": new})
+                if old["ttl"] != ttl_s:
+                    self._act("POST", f"{path}/actions/change_ttl", {"ttl": ttl_s})
+
+    def texts(self, name: str) -> list[str]:
+        rrsets, label = self._place(name)
+        found = self._rrset(f"{rrsets}/{label}/TXT")
+        return _values(found) if found is not None else []
+
+    def _server(self, host: str, host_address: str) -> int:
+        for server in self._api.get("/servers", name=host)["servers"]:
+            return int(server["id"])
+        found = [each["id"] for each in self._all("servers") if host_address in _addresses(each)]
+        if len(found) != 1:
+            raise Failure(f"no server is named {host}, and {len(found)} have the address {host_address}")
+        return int(found[0])
+
+    def _place(self, name: str) -> tuple[str, str]:
+        """The path of its zone's RRSets, and its name there."""
+        for zone in possible_zones(name):
+            for found in self._api.get("/zones", name=zone)["zones"]:
+                return f"/zones/{found['id']}/rrsets", name.removesuffix(zone).removesuffix(".") or "@"
+        raise Failure(f"the token's project has no zone for {name}")
+
+    def _rrset(self, path: str) -> Any:
+        try:
+            return self._api.get(path)["rrset"]
+        except ApiFailure as failure:
+            if failure.code != "not_found":
+                raise
+        return None
+
+    def _all(self, kind: str) -> Iterator[Any]:
+        for page in range(1, PAGES_MAX + 1):
+            body = self._api.get(f"/{kind}", page=page, per_page=PER_PAGE)
+            yield from body[kind]
+            if not body["meta"]["pagination"]["next_page"]:
+                return
+
+    def _act(self, method: str, path: str, body: object = None) -> None:
+        """Returns when the action has ended."""
+        action = self._api.call(method, path, json=body)["action"]
+        for _ in range(POLLS_MAX):
+            if action["status"] == "success":
+                return
+            if action["status"] == "error":
+                raise Failure(f"{action['command']} failed: {action['error']['message']}")
+            time.sleep(POLL_S)
+            action = self._api.get(f"/actions/{action['id']}")["action"]
+        raise Failure(f"{action['command']} did not end in time")
+
+
+def _addresses(server: Any) -> list[str]:
+    return [each["ip"] for each in (server["public_net"]["ipv4"], *server["private_net"]) if each]
+
+
+def _values(rrset: Any) -> list[str]:
+    return [each["value"].strip('"') for each in rrset["records"]]
+
+
+def _error_of(body: Any) -> tuple[object, str]:
+    return body["error"]["code"], body["error"]["message"]

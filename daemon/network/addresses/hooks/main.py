@@ -1,0 +1,44 @@
+"""The process of a hook that ships with Fairway: `HOOK VERB ARGUMENT...`, as docs/addresses.md describes it."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+from collections.abc import Mapping, Sequence
+
+from daemon.network.addresses.hooks.provider import Failure, Provider
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Prints the answer, or why there is none."""
+    try:
+        sys.stdout.writelines(f"{line}\n" for line in carry_out(arguments, os.environ))
+        return
+    except Failure as failure:
+        reason = str(failure)
+    except Exception as error:  # its text may contain a credential
+        reason = f"unexpected {type(error).__name__}"
+    for name, value in os.environ.items():  # servers repeat what they were sent
+        if value and name.endswith(("_TOKEN", "_KEY")):
+            reason = reason.replace(value, name)
+    sys.stdout.write(reason)
+    sys.exit(1)
+
+
+def carry_out(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str]:
+    """Raises Failure."""
+    hook, verb, subject, *values = arguments
+    made = importlib.import_module(f"daemon.network.addresses.hooks.{hook}").Hook(variables)
+    if verb == "assign":
+        made.assign(subject, values[0], variables.get("FAIRWAY_HOST_ADDRESS", ""))
+        return []
+    provider: Provider = made
+    name = subject.removesuffix(".")
+    if verb == "get-txt":
+        return provider.texts(name)
+    if not values:
+        raise Failure(f"{name} would have no records")
+    by_family = {"A": [each for each in values if ":" not in each], "AAAA": [each for each in values if ":" in each]}
+    provider.replace(name, {"set": by_family, "set-txt": {"TXT": values}}[verb], int(variables["FAIRWAY_TTL"]))
+    return []

@@ -1,0 +1,262 @@
+"""Keeps this host's proxy as the cluster's state says, and reports at which revision it stands."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import Callable, Sequence
+
+import trio
+
+from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.agent.network.agent import INTERVAL_S_MIN, LEADER_WAIT_S_MAX
+from daemon.agent.reports import Reports
+from daemon.agent.task_failure import TaskFailure
+from daemon.network.ingress.plan import ProxyView
+from daemon.network.ingress.secret_cache import HeldSecrets, Source
+from daemon.network.ingress.traffic import Traffic
+from daemon.node.host.conditions import PROXY
+from daemon.node.host.view import HostView
+from net.errors import NetworkError
+from net.proxy.faults import PLANNER, ProxyPlanner
+from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.passwords.process import PasswordChecker
+from net.proxy.plan import Configuration
+from net.proxy.process import Envoy
+from net.proxy.proxy import NotAccepted, Postponed, Proxy
+from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
+from proto.process.fault_boundary import Inconclusive, Rejected, RetrySchedule
+from runtime.oci.mount_trees import unmount
+from storage.errors import StorageFailure
+
+logger = logging.getLogger(__name__)
+
+LOOK_INTERVAL_S = 1.0  # while a service uses the proxy
+FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
+ROUTES_WAIT_S_MAX, CROSSINGS_WAIT_S_MAX = 60.0, 5.0
+
+
+class ProxyAgent:
+    def __init__(
+        self,
+        settings: ProxySettings,
+        node_id: str,
+        view: HostView,
+        reports: Reports,
+        sources: Callable[[], Sequence[Source]],
+        open_proxy: Callable[[ProxySettings], Proxy],
+        copies: SealedCopies | None = None,
+    ) -> None:
+        self.error = ""
+        self.traffic = Traffic(settings, reports)
+        self._settings, self._view, self._reports = settings, view, reports
+        self._secrets = HeldSecrets(settings, sources, copies)
+        self._desired = ProxyView(view, node_id, self._secrets.get)
+        self._open_proxy = open_proxy
+        self._proxy: Proxy | None = None
+        self._planner, self._retries = self._new_planner(), RetrySchedule()
+        self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
+        self._applied: DesiredProxy | None = None
+        self._fetch_at_s, self._fetch_back_off_s = 0.0, FETCH_BACK_OFF_S_MIN
+        self._wake, self._passed = trio.Event(), trio.Event()
+        self._running, self._over = trio.CancelScope(), trio.Event()
+        reports.proxy(0 if settings.folder.exists() else None)
+
+    def changed(self) -> None:
+        """The view has."""
+        self._wake.set()
+
+    def follows(self, cluster: objects.Cluster) -> bool:
+        """Whether the mesh, if used here, trusts the cluster's CAs and has certificates from the one that signs."""
+        if self._applied is None:
+            return self._desired.desired() is None
+        return (
+            self._applied.ca_pem == bundle_of(cluster).decode()
+            and self._secrets.signer_pem == cluster.ca_certificate_pem
+            and not self._secrets.has_outdated_identities()
+        )
+
+    async def run(self) -> None:
+        """Until cancelled; the proxy goes on after that."""
+        with self._running:
+            await self._wait_for_leader()
+            while True:
+                self._wake = trio.Event()
+                used = await self._pass()
+                await trio.sleep(INTERVAL_S_MIN)
+                wait_s = min(LOOK_INTERVAL_S, self._fetch_back_off_s) if self._secrets.outdated() else LOOK_INTERVAL_S
+                with trio.move_on_after(wait_s if used else math.inf):
+                    await self._wake.wait()
+        self._over.set()
+
+    async def remove(self) -> None:
+        """This host has left the cluster."""
+        self._running.cancel()
+        await self._over.wait()
+        await trio.to_thread.run_sync(remove_proxy, self._settings)
+
+    async def routes_ready(self, task: objects.Task, progress: Callable[[str], None]) -> None:
+        """Returns when the task may start: at once, unless the proxy carries its calls. Raises TaskFailure."""
+        revision = self._view.revision
+        await self._crossings_ready(task, revision)
+        with trio.move_on_after(ROUTES_WAIT_S_MAX):
+            while (service := self._view.frontend(task.service_id)) is not None and service.http.HasField("mesh"):
+                known = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
+                if (
+                    task.address in known
+                    and not self._secrets.lacks(task.service_id)
+                    and self._reports.network_revision >= revision
+                ):
+                    break
+                progress("waits for its routes in the mesh")
+                with trio.move_on_after(0.1):  # the kernel's part may come last
+                    await self._passed.wait()
+            return
+        raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
+
+    async def _crossings_ready(self, task: objects.Task, revision: int) -> None:
+        """It may never call another region, so it starts in any case."""
+        with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
+            while self._desired.crosses(task):
+                planned = any(
+                    task.address in each.sources for each in (self._applied.crossings if self._applied else ())
+                )
+                if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
+                    return
+                with trio.move_on_after(0.1):
+                    await self._passed.wait()
+
+    async def _wait_for_leader(self) -> None:
+        """Or for the end of a proxy that was running: then the saved view is better than none."""
+        envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
+        ran = [each.runs() for each in envoys]
+        # A proxy that runs is newer than the view that was saved.
+        with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
+            while (
+                not (self._view.complete or self._view.corrects_endpoints) and [each.runs() for each in envoys] == ran
+            ):
+                with trio.move_on_after(LOOK_INTERVAL_S):
+                    await self._wake.wait()
+                self._wake = trio.Event()
+
+    async def _pass(self) -> bool:
+        """Whether there is a reason to look again without a change."""
+        revision, error, desired = self._view.revision, "", None
+        retry = self._retries.take(started_s := trio.current_time())
+        try:
+            if retry:
+                self._desired.retry()
+            desired = self._desired.desired()
+            if (cluster := self._view.cluster) is not None:
+                self._secrets.signer_pem = cluster.ca_certificate_pem
+            if desired is not None and self._reports.proxy_revision is None:
+                self._reports.proxy(self._reports.network_revision)
+            died = self._proxy is not None and self._proxy.is_missing()
+            if desired != self._applied or desired is None or died or self.error or retry or self._secrets.outdated():
+                await self._apply(desired, retry and bool(self._planner.faults))
+            if self._secrets.outdated() and self._fetch_back_off_s > LOOK_INTERVAL_S:
+                error = "no voter has sent the keys and files that the proxy needs"
+        except (NetworkError, StorageFailure, OSError) as failure:
+            error = str(failure)
+        except Exception as failure:
+            error = f"the proxy cannot be configured ({type(failure).__name__}); see fairwayd's log"
+            if error != self.error:
+                logger.exception("the proxy cannot be configured")
+        if error != self.error:
+            logger.warning("%s", error or "the proxy works again")
+            self.error = error
+            self._reports.conditions(PROXY, [objects.NodeCondition(kind=PROXY, message=error)] if error else [])
+        faults = {**self._desired.faults, **self._planner.faults}
+        self._reports.faults(PLANNER, faults)
+        self._retries.passed(started_s, trio.current_time(), has_faults=bool(faults))
+        # Also after an error: one broken proxy must not hold up every task that is to stop.
+        self._reports.proxy(revision if desired is not None else None)
+        self._passed.set()
+        self._passed = trio.Event()
+        with contextlib.suppress(NetworkError, OSError):
+            await self.traffic.sample(self._proxy.counting() if self._proxy is not None else None)
+        return desired is not None or bool(error)
+
+    async def _apply(self, desired: DesiredProxy | None, retry: bool) -> None:
+        """If Envoy does not take the plan, it gets one without the parts that it refuses."""
+        wanted = await self._planned_with_secrets(desired, retry)
+        try:
+            await self._put_into_effect(wanted)
+        except NetworkError as failure:
+            if desired is None or isinstance(failure, Postponed):
+                raise
+            if explanation := await self._explain(failure, desired, wanted):
+                raise NetworkError(explanation) from None
+            await self._put_into_effect(await self._planned_with_secrets(desired, False))
+        self._applied, self._explained = desired, None
+
+    async def _explain(self, failure: NetworkError, desired: DesiredProxy, wanted: Configuration | None) -> str:
+        """Returns what is wrong with this host, or "" if objects are at fault. The planner then leaves them out."""
+        if self._explained is None or self._explained[0] != wanted:
+            try:
+                if await trio.to_thread.run_sync(self._planner.find_faults, desired):
+                    return ""
+                self._explained = wanted, ""
+            except Inconclusive:
+                return str(failure)
+            except Rejected as error:
+                self._explained = wanted, f"{failure}; even without any service, {error}"
+        return self._explained[1] or (failure.if_valid if isinstance(failure, NotAccepted) else str(failure))
+
+    async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
+        before = self._secrets.outdated()
+        wanted = await self._planned(desired, retry)
+        if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
+            while await self._secrets.fetch():  # what has come may show that more is needed
+                wanted = await self._planned(desired, retry)
+            longer = min(2 * self._fetch_back_off_s, FETCH_BACK_OFF_S_MAX)
+            self._fetch_back_off_s = longer if self._secrets.outdated() else FETCH_BACK_OFF_S_MIN
+            self._fetch_at_s = trio.current_time() + self._fetch_back_off_s
+        self._secrets.forget_unneeded()
+        self._secrets.outlast_reboot = desired is not None and _serves_kept_tasks(desired)
+        return wanted
+
+    async def _put_into_effect(self, wanted: Configuration | None) -> None:
+        if wanted is not None and (wanted.listeners or wanted.regions):
+            await trio.to_thread.run_sync(self._configure, wanted)
+        elif self._settings.folder.exists():
+            self._proxy = None
+            await trio.to_thread.run_sync(remove_proxy, self._settings)
+            await trio.to_thread.run_sync(self._secrets.save_copy)
+
+    async def _planned(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
+        self._secrets.needed = set()
+        if desired is None:
+            self._planner = self._new_planner()  # it holds secrets
+            return None
+        return await trio.to_thread.run_sync(self._planner.plan, desired, retry)
+
+    def _new_planner(self) -> ProxyPlanner:
+        return ProxyPlanner(self._settings, lambda wanted: self._opened().refusal(wanted))
+
+    def _opened(self) -> Proxy:
+        if self._proxy is None:
+            self._proxy = self._open_proxy(self._settings)
+        return self._proxy
+
+    def _configure(self, wanted: Configuration) -> None:
+        proxy = self._opened()
+        self._secrets.save()
+        proxy.apply(wanted)
+        self._secrets.save_copy()
+
+
+def _serves_kept_tasks(desired: DesiredProxy) -> bool:
+    return any(each.kept and each.zone == desired.zone for of_one in desired.endpoints.values() for each in of_one)
+
+
+def remove_proxy(settings: ProxySettings) -> None:
+    """Ends it, and drops its configuration. Blocking; safe to repeat."""
+    Envoy(settings).stop()
+    Envoy(settings.of_regions()).stop()
+    PasswordChecker(settings).stop()
+    if settings.folder.exists():
+        unmount(settings.folder)
+        settings.folder.rmdir()

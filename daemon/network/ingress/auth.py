@@ -1,0 +1,98 @@
+"""What the cluster allows of a route's authentication, and the key sets that it keeps for it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from urllib.parse import urlsplit
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.level import require_level
+from daemon.state.tenants import isolated_tenant, tenant_of
+from daemon.state.webhooks import confined_problem
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, JwtAuth
+from proto.key_sets_pb2 import KeySet
+from raft.features import MONITORING_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import whole
+from spec.http.auth import REFRESH_MS, key_set_name, newer_auth
+from spec.http.files import ContentOf
+from spec.webhooks import address_problem
+
+TENANT_KEY_SETS_MAX = 100
+STALE_MS_MAX = 86_400_000  # for which keys are used while their server fails
+CHANGES_MAX = 100
+CLOSED_TO_TENANTS = "a tenant's routes may not fetch keys from {}, as it is an address of the cluster or of no host"
+Key = tuple[str, str]  # tenant, and the name of a key set
+
+
+def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
+    """Raises Refused. A name in a URL is checked when it is resolved."""
+    store, names = whole(store), set()
+    for route in (route for http in https.values() for route in http.routes):
+        if newer := newer_auth(route, content_of):
+            require_level(store, MONITORING_LEVEL, newer)
+        if route.jwt_auth.url:
+            names.add(key_set_name(route.jwt_auth))
+            host = urlsplit(route.jwt_auth.url).hostname or ""
+            if problem := address_problem(host):
+                raise Refused(f"auth.jwt.url: {problem}", Kind.DENIED)
+            if isolated_tenant(store, tenant) is not None and confined_problem(store, host):
+                raise Refused(f"auth.jwt.url: {CLOSED_TO_TENANTS.format(host)}", Kind.DENIED)
+    others = wanted_key_sets(store, without=(tenant, app)) if names else {}
+    if len(names.union(name for owner, name in others if owner == tenant)) > TENANT_KEY_SETS_MAX:
+        raise Refused(f"the routes of a tenant can fetch keys from {TENANT_KEY_SETS_MAX} URLs", Kind.EXHAUSTED)
+
+
+def _fetches_keys(service: objects.Service) -> bool:
+    return any(route.jwt_auth.url for route in service.spec.http.routes)
+
+
+def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
+    """Of the routes that share one, the one that refreshes it most often. `without`: a tenant and its app."""
+    found = [
+        ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
+        for service in store.table(objects.Service).where(_fetches_keys)
+        for route in service.spec.http.routes
+        if route.jwt_auth.url and (tenant_of(service), service.app) != without
+    ]
+    return dict(sorted(found, key=lambda each: -(each[1].refresh_ms or REFRESH_MS)))
+
+
+def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
+    """For the list of routes."""
+    if not auth.url:
+        return ""
+    stored = whole(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
+    if stored is None:
+        return "waits for its JWT keys"
+    return stored.problem and f"{'uses its last JWT keys' if stored.keys else 'has no JWT keys'}: {stored.problem}"
+
+
+def plan_fetched(
+    store: Store, now_unix_ms: int, new_id: Callable[[], str], key: Key, keys: str | None, problem: str
+) -> TransactionBuilder:
+    """`keys` None: the server has not said which there are."""
+    builder, before = TransactionBuilder(), store.table(KeySet).unique("name", key)
+    after = KeySet()
+    after.CopyFrom(before or KeySet(meta=objects.Meta(id=new_id(), tenant=key[0], name=key[1], format=1)))
+    after.problem = problem
+    if keys is not None:
+        after.keys, after.failing_since_unix_ms = keys, 0
+    else:
+        after.failing_since_unix_ms = after.failing_since_unix_ms or now_unix_ms
+        if now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:
+            after.keys = ""
+    if before is None:
+        return builder.create(after) if key in wanted_key_sets(store) else builder
+    return builder.update(after) if after != before else builder
+
+
+def plan_unused(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    builder, wanted = TransactionBuilder(), wanted_key_sets(store)
+    for each in [each for each in store.table(KeySet) if (each.meta.tenant, each.meta.name) not in wanted][
+        :CHANGES_MAX
+    ]:
+        builder.delete(each)
+    return builder

@@ -1,0 +1,229 @@
+"""Orders certificates from an ACME server (RFC 8555) and asks when to renew them (RFC 9773). Blocking.
+
+Only a leader with something to ask loads this module.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import email.utils
+import hashlib
+import logging
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+from weakref import WeakValueDictionary
+
+import josepy
+import trio
+from acme import challenges, client, crypto_util, errors, messages
+from cryptography import x509
+
+from daemon.network.addresses.hooks.runner import HookFailed, run_program
+from daemon.network.ingress.certificates.order_shares import Limited
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.keys import load_private_key, new_private_key, private_key_pem
+from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
+from proto.process import clock
+from spec.http.issuers import CHALLENGES, binding_key
+
+logger = logging.getLogger(__name__)
+
+REQUEST_S_MAX, HOOK_S_MAX = 20, 600
+STEP_S_MAX = 600  # for validating, and again for signing: some CAs take minutes
+RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt counts over a week
+Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns when all hosts answer with this key authorization
+
+_record_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()  # by the name of a TXT record
+_record_locks_lock = threading.Lock()
+
+
+class _Replacement(messages.NewOrder):
+    replaces: str = josepy.field("replaces")
+
+
+class _Network(client.ClientNetwork):
+    """Adds what the library lacks: the last answer, which its exceptions drop, and `replaces` in a new order."""
+
+    def __init__(self, account: josepy.JWK | None, trusted: Any) -> None:
+        super().__init__(account, None, josepy.ES256, trusted, "fairway", REQUEST_S_MAX)
+        self.replaces = ""
+        self.last: Any = None
+        self.session.hooks["response"].append(lambda response, **_: setattr(self, "last", response))
+
+    def post(self, *args: Any, **kwargs: Any) -> Any:
+        url, body = args
+        if self.replaces and isinstance(body, messages.NewOrder):
+            try:
+                return super().post(url, _Replacement(**dict(body), replaces=self.replaces), **kwargs)
+            except errors.Error:
+                # Servers refuse a predecessor as alreadyReplaced, conflict, malformed, unauthorized or serverInternal.
+                if self.is_limited():
+                    raise
+        return super().post(url, body, **kwargs)
+
+    def is_limited(self) -> bool:
+        return self.last is not None and self.last.status_code in (429, 503)
+
+    def wait_ms(self) -> int:
+        """Retry-After of a refusal. A date counts from the server's own clock."""
+        if self.last is None or self.last.ok:
+            return 0
+        text = self.last.headers.get("Retry-After", "").strip()
+        if text.isdecimal():
+            seconds = float(text)
+        else:
+            seconds = (_unix_s(text) or 0) - (_unix_s(self.last.headers.get("Date", "")) or clock.unix_s())
+        return int(max(0, min(seconds, RETRY_AFTER_S_MAX)) * 1000)
+
+
+def order(
+    issuer: Issuer, account_key: bytes, eab_key: bytes, host: str, publish: Publish, replaces_pem: str = ""
+) -> tuple[bytes, bytes]:
+    """Chain and key in PEM. `replaces_pem`: the chain that this server issued last. Raises Refused."""
+    kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
+    key, account = private_key_pem(new_private_key()), josepy.JWKEC(key=load_private_key(account_key))
+    with _connected(issuer, account) as (server, network), contextlib.ExitStack() as records:
+        _sign_in(server, network, issuer, eab_key)
+        if replaces_pem and hasattr(server.directory, "renewalInfo"):
+            network.replaces = _certificate_id(replaces_pem)
+        placed = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
+        for pending in (each.body for each in placed.authorizations if each.body.status != messages.STATUS_VALID):
+            challenge = _offered(pending, CHALLENGES.words(kind))
+            proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
+            if kind == CHALLENGE_KIND_DNS:
+                records.enter_context(_txt_record(issuer.dns_hook, host, proof))
+            else:
+                publish(kind, proof)
+            server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))  # {} for every kind
+        placed = server.poll_authorizations(placed, _deadline())
+        records.close()
+        return server.finalize_order(placed, _deadline()).fullchain_pem.encode(), key
+
+
+def advice(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
+    """Unix times in milliseconds: when to renew, if the server says; when to ask again. Raises Refused."""
+    with _connected(issuer, None) as (server, _):
+        renew, again = server.renewal_time(chain_pem.encode())
+    return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
+
+
+def _deadline() -> datetime.datetime:
+    """The library compares it with the kernel's local time."""
+    return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
+
+
+def _offered(authorization: Any, word: str) -> Any:
+    for each in authorization.challenges:
+        if each.chall.to_partial_json()["type"] == word:
+            return each
+    raise Refused(f"the ACME server does not offer {word}", Kind.NOT_POSSIBLE)
+
+
+def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key: bytes) -> None:
+    def register(**fields: Any) -> None:
+        try:
+            server.new_account(messages.NewRegistration.from_data(**fields))
+        except errors.ConflictError as known:
+            network.account = messages.RegistrationResource(uri=known.location, body=messages.Registration())
+
+    def is_known() -> bool:
+        try:
+            register(only_return_existing=True)
+        except messages.Error:
+            if network.is_limited():
+                raise
+        return network.account is not None
+
+    new = {"email": issuer.email or None, "terms_of_service_agreed": True}
+    if not eab_key:
+        try:
+            register(**new)
+        except messages.Error as error:
+            if error.code == "externalAccountRequired":
+                raise Refused(
+                    f"{issuer.directory} requires external account binding: create the issuer again with --eab-kid and "
+                    "--eab-hmac-key",
+                    Kind.NOT_POSSIBLE,
+                ) from error
+            raise
+    elif not is_known():  # many servers take a binding only once
+        assert network.key is not None
+        binding = messages.ExternalAccountBinding.from_data(
+            network.key.public_key(), issuer.eab_key_id, binding_key(eab_key.decode()), server.directory
+        )
+        try:
+            register(**new, external_account_binding=binding)
+        except messages.Error:
+            if network.is_limited() or not is_known():  # another order may just have used it
+                raise
+
+
+def _certificate_id(chain_pem: str) -> str:
+    """RFC 9773, section 4.1. Empty if the certificate does not name its issuer's key."""
+    leaf = x509.load_pem_x509_certificate(chain_pem.encode())
+    keys = (
+        each.value.key_identifier for each in leaf.extensions if isinstance(each.value, x509.AuthorityKeyIdentifier)
+    )
+    key_id, serial = next(keys, None), leaf.serial_number
+    serial_der = serial.to_bytes(serial.bit_length() // 8 + 1, "big", signed=True)
+    return f"{josepy.encode_b64jose(key_id)}.{josepy.encode_b64jose(serial_der)}" if key_id else ""
+
+
+def _unix_s(http_date: str) -> int | None:
+    try:
+        parts = email.utils.parsedate_tz(http_date)
+        return parts and email.utils.mktime_tz(parts)
+    except (ValueError, OverflowError):
+        return None
+
+
+@contextlib.contextmanager
+def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
+    with tempfile.NamedTemporaryFile("w") as authority:
+        authority.write(issuer.ca_pem)
+        authority.flush()
+        network = _Network(account, authority.name if issuer.ca_pem else True)  # the library hands it to requests
+        try:
+            with network.session:
+                yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
+        except errors.ValidationError as error:
+            said = [each.error.detail for one in error.failed_authzrs for each in one.body.challenges if each.error]
+            raise Refused(f"the challenge failed: {'; '.join(map(str, said))}", Kind.NOT_POSSIBLE) from error
+        except errors.TimeoutError as error:
+            problem = f"{issuer.directory} did not complete the order within {STEP_S_MAX // 60} minutes"
+            raise Refused(problem, Kind.UNAVAILABLE) from error
+        except (errors.Error, josepy.Error, OSError, ValueError, KeyError) as error:
+            cause = error.error if isinstance(error, errors.IssuanceError) else error
+            problem = f"{issuer.directory}: {str(cause) or type(cause).__name__}"
+            if wait_ms := network.wait_ms():
+                raise Limited(problem, wait_ms) from error
+            raise Refused(problem, Kind.UNAVAILABLE) from error
+
+
+@contextlib.contextmanager
+def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
+    """A name and its wildcard have the same record. They take turns, since many hooks keep only one value."""
+    name = f"_acme-challenge.{host.removeprefix('*.')}."
+    value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
+    with _record_locks_lock:
+        turn = _record_locks.setdefault(name, threading.Lock())
+    with turn:
+        try:
+            if problem := _run_hook([hook, "present", name, value]):
+                raise Refused(problem, Kind.NOT_POSSIBLE)
+            yield
+        finally:
+            if problem := _run_hook([hook, "cleanup", name, value]):
+                logger.warning("%s", problem)
+
+
+def _run_hook(command: list[str]) -> str:
+    """Tenants read the problem, so that does not name the program."""
+    try:
+        trio.run(run_program, command[:1], command[1:], None, HOOK_S_MAX)
+    except HookFailed as failure:
+        return f"the DNS hook failed: {failure}"
+    return ""

@@ -1,0 +1,273 @@
+"""The leader's part: issues and renews the certificates of routes, and removes faults that are over."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to
+from daemon.network.ingress.certificates import plan
+from daemon.network.ingress.certificates.issuing import server_certificate
+from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, Limited, OrderShares
+from daemon.network.ingress.certificates.route_ca import open_route_ca
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.file_sealing import content_of
+from daemon.node.identity.keys import new_private_key, private_key_pem
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.route_ca import route_ca_id
+from daemon.state.tenants import isolated_tenants
+from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
+from proto.objects_pb2 import TaskFile
+from proto.process import clock
+from raft.errors import NotServed
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.http.routes import CLUSTER_ISSUER
+
+logger = logging.getLogger(__name__)
+
+QUESTIONS_AT_ONCE_MAX = 8
+THREADS_MAX = 2 * AT_ONCE_MAX  # with those of orders that were given up, and still wait for their hook
+LOOK_S = 10
+PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
+ADVICE_MS_MIN, ADVICE_MS_MAX = 60_000, 6 * 3_600_000
+Stored = TypeVar("Stored", Certificate, Issuer)
+_ORDERING = changes_to("certificates", "issuers", "clusters", "route_authorities")
+
+
+@dataclass
+class _Job:
+    certificate: Certificate
+    issuer: Issuer | None
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    def is_for(self, certificate: Certificate, issuer: Issuer | None) -> bool:
+        """False once the route has another issuer, or its issuer was created again."""
+        replaced = issuer is not None and self.issuer is not None and issuer.meta.id != self.issuer.meta.id
+        return certificate.issuer == self.certificate.issuer and not replaced
+
+
+@dataclass
+class _UnderWay:
+    """By the id of the certificate."""
+
+    orders: dict[str, _Job] = field(default_factory=dict)
+    questions: dict[str, _Job] = field(default_factory=dict)
+    changed: trio.Event = field(default_factory=trio.Event)
+
+    async def run(
+        self, jobs: dict[str, _Job], job: _Job, work: Callable[[Certificate, Issuer | None], Awaitable[None]]
+    ) -> None:
+        with job.scope:
+            try:
+                await work(job.certificate, job.issuer)
+            except (Refused, NotServed) as error:  # it must neither end the others nor be repeated at once
+                logger.warning(
+                    "the state of the certificate for %s was not stored: %s", job.certificate.meta.name, error
+                )
+                await trio.sleep(plan.RETRY_MS_MIN / 1000)
+        del jobs[job.certificate.meta.id]
+        self.changed.set()
+
+
+class IngressKeeper:
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+        self._shares = OrderShares()
+        self._threads = trio.CapacityLimiter(THREADS_MAX)
+        self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
+
+    def loops(self) -> list[Loop]:
+        return [
+            Loop(
+                "wanted certificates",
+                60,
+                self._list,
+                wakes=changes_to("services", "certificates", "clusters"),
+                share_max=0.05,
+            ),
+            Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=_ORDERING),
+            Loop("ACME certificates", LOOK_S, partial(self._renew, own=False), wakes=_ORDERING),
+            Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
+        ]
+
+    async def _list(self) -> None:
+        store, identity = self._context.store, self._context.identity
+
+        def opened(file_id: str) -> bytes | None:
+            file = store.get(TaskFile, file_id)
+            return None if file is None else content_of(file, identity.cluster_id, identity.cluster_key)
+
+        await self._context.leading().writer.commit(
+            lambda latest, now, new_id: (plan.plan_certificates(latest, now, new_id, opened), None), "leader"
+        )
+
+    async def _end_faults(self) -> float | None:
+        await self._context.leading().writer.carry_out(plan.plan_ended_faults)
+        return 1.0 if len(self._context.store.table(Fault)) else None
+
+    async def _renew(self, own: bool) -> None:
+        """Lasts while anything is under way, and meanwhile starts what becomes due."""
+        if not own and is_rehearsal(self._context.store):
+            await self._context.leading().writer.carry_out(plan.plan_held)
+            return
+        work = _UnderWay()
+        async with trio.open_nursery() as nursery:
+            self._start_due(own, work, nursery)
+            if work.orders or work.questions:
+                nursery.start_soon(self._watch, work)
+            while work.orders or work.questions:
+                with trio.move_on_after(LOOK_S):
+                    await work.changed.wait()
+                await trio.sleep(PAUSE_S_MIN)
+                work.changed = trio.Event()
+                self._start_due(own, work, nursery)
+            nursery.cancel_scope.cancel()
+
+    async def _watch(self, work: _UnderWay) -> None:
+        async with self._context.store.watch() as batches:
+            async for batch in batches:
+                if batch.resync or _ORDERING(batch):
+                    work.changed.set()
+
+    def _start_due(self, own: bool, work: _UnderWay, nursery: trio.Nursery) -> None:
+        store, now, due = self._context.store, clock.unix_ms(), []
+        issuers = {each.meta.name: each for each in store.table(Issuer)}
+        key_epoch, ca_id = cluster_of(store).route_key_epoch, route_ca_id(store)
+        self._advice_unix_ms = {key: when for key, when in self._advice_unix_ms.items() if when > now}
+        for each in store.table(Certificate):
+            if not each.issuer or (each.issuer == CLUSTER_ISSUER) != own:
+                continue
+            key, issuer = each.meta.id, issuers.get(each.issuer)
+            if (order := work.orders.get(key)) is not None:
+                if not order.is_for(each, issuer):
+                    order.scope.cancel()
+            elif plan.is_due(each, issuer, now, key_epoch, ca_id):
+                due.append(each)
+            elif not own and len(work.questions) < QUESTIONS_AT_ONCE_MAX and self._is_to_ask(each, work):
+                work.questions[key] = job = _Job(each, issuer)
+                nursery.start_soon(work.run, work.questions, job, self._ask)
+        running = [each.certificate for each in work.orders.values()]
+        for each in self._shares.take(due, isolated_tenants(store), now, running):
+            work.orders[each.meta.id] = job = _Job(each, issuers.get(each.issuer))
+            nursery.start_soon(work.run, work.orders, job, self._order)
+
+    def _is_to_ask(self, certificate: Certificate, work: _UnderWay) -> bool:
+        asked = certificate.meta.id in self._advice_unix_ms or certificate.meta.id in work.questions
+        return bool(certificate.chain_pem) and not certificate.failures and not asked
+
+    async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
+        identity, host = self._context.identity, certificate.meta.name
+        key_epoch = cluster_of(self._context.store).route_key_epoch
+        ca_id = route_ca_id(self._context.store) if certificate.issuer == CLUSTER_ISSUER else ""
+        origin = plan.origin(certificate, issuer)
+
+        def issued(latest: Certificate) -> None:
+            plan.note_issued(latest, chain, origin, clock.unix_ms())
+            latest.sealed_key, latest.key_epoch, latest.route_ca_id = key, key_epoch, ca_id
+            seal_fields(identity, latest)
+
+        def failed(latest: Certificate) -> None:
+            if latest.issuer == certificate.issuer:
+                plan.note_failure(latest, problem, clock.unix_ms())
+                if wait_ms:
+                    plan.note_limit(latest, origin, clock.unix_ms() + wait_ms)
+
+        def publish(kind: ChallengeKind.ValueType, proof: str) -> None:
+            trio.from_thread.check_cancelled()
+            trio.from_thread.run(self._publish, certificate, kind, proof)
+
+        try:
+            if certificate.issuer == CLUSTER_ISSUER:
+                authority = open_route_ca(self._context.store, identity, host)
+                chain, key = server_certificate(authority, host, clock.unix_ms())
+            else:
+                asked = _present(issuer, certificate.issuer)
+                keys = await self._account_key(asked), opened_field(identity, asked, "sealed_eab_key")
+                replaces = certificate.chain_pem if certificate.issued_by == origin else ""
+                chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces))
+            await self._change(certificate, issued)
+            logger.info("%s has issued a certificate for %s", certificate.issuer, host)
+        except Exception as error:  # of any kind: an order that is repeated at once gets the account banned
+            problem, wait_ms = _problem_of(error)
+            logger.warning("no certificate for %s: %s", host, problem, exc_info=not isinstance(error, Refused))
+            await self._change(certificate, failed)
+
+    async def _ask(self, certificate: Certificate, issuer: Issuer | None) -> None:
+        renew, again, problem, wait_ms = None, clock.unix_ms() + plan.RETRY_MS_MAX, "", 0
+
+        def advised(latest: Certificate) -> None:
+            if latest.meta.version == certificate.meta.version:  # else an order has overtaken the question
+                plan.note_advice(latest, renew, problem, now)
+
+        try:
+            asked = _present(issuer, certificate.issuer)
+            renew, again = await self._with_acme(lambda acme: acme.advice(asked, certificate.chain_pem))
+        except Exception as error:
+            problem, wait_ms = _problem_of(error)
+        now, half = clock.unix_ms(), plan.moment_of(certificate, 0.5)
+        again = min(again, now + ADVICE_MS_MAX, half if half > now else again)
+        self._advice_unix_ms[certificate.meta.id] = max(again, now + ADVICE_MS_MIN, now + wait_ms)
+        await self._change(certificate, advised)
+
+    async def _with_acme(self, work: Callable[[Any], Any]) -> Any:
+        """In a thread, also the import, which takes long. Slow hooks must not use up the threads of the daemon."""
+        return await trio.to_thread.run_sync(
+            lambda: work(importlib.import_module(".acme_client", __package__)),
+            abandon_on_cancel=True,
+            limiter=self._threads,
+        )
+
+    async def _account_key(self, issuer: Issuer) -> bytes:
+        def give_key(latest: Issuer) -> None:
+            if not latest.sealed_account_key:
+                latest.sealed_account_key = private_key_pem(new_private_key())
+                seal_fields(self._context.identity, latest)
+
+        await self._change(issuer, give_key)
+        stored = _present(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
+        return opened_field(self._context.identity, stored, "sealed_account_key")
+
+    async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
+        def challenged(latest: Certificate) -> None:
+            latest.challenge, latest.key_authorization = kind, proof
+
+        revision = await self._change(certificate, challenged)
+        with trio.move_on_after(PUBLISH_S_MAX):
+            while self._context.leading().sessions.cluster_network_revision() < revision:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+
+    async def _change(self, stored: Stored, change: Callable[[Stored], None]) -> int:
+        """Of its newest version, if it is still there. Returns the revision."""
+
+        def changed(store: Store, *_: object) -> tuple[TransactionBuilder, None]:
+            builder, before, after = TransactionBuilder(), store.get(type(stored), stored.meta.id), type(stored)()
+            if before is not None:
+                after.CopyFrom(before)
+                change(after)
+                if after != before:
+                    builder.update(after)
+            return builder, None
+
+        return (await self._context.leading().writer.commit(changed, "leader"))[1]
+
+
+def _present(issuer: Issuer | None, name: str) -> Issuer:
+    if issuer is None:
+        raise Refused(f"issuer {name} was removed", Kind.NOT_FOUND)
+    return issuer
+
+
+def _problem_of(error: Exception) -> tuple[str, int]:
+    """With the milliseconds that the server asks to be left alone."""
+    problem = error.message if isinstance(error, Refused) else f"unexpected {type(error).__name__}"
+    return problem, error.wait_ms if isinstance(error, Limited) else 0

@@ -1,0 +1,68 @@
+"""Whose certificates are ordered next. All tenants of an issuer share one account and its rate limits. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from itertools import chain, zip_longest
+
+from daemon.node.errors import Kind, Refused
+from proto.http_pb2 import Certificate
+from spec.http.routes import CLUSTER_ISSUER
+
+ORDERS_AN_HOUR_MAX = 20  # of an isolated tenant at one issuer; Let's Encrypt allows an account 300 in three hours
+HOUR_MS = 3_600_000
+IN_LANE_MAX = 8  # orders at once of one tenant at one issuer; its wildcards, which wait for DNS, count apart
+SHARED_MAX, AT_ONCE_MAX = 32, 64  # of all orders; those between are kept for lanes that have none under way
+
+
+class Limited(Refused):
+    """An ACME server has refused with Retry-After."""
+
+    def __init__(self, message: str, wait_ms: int) -> None:
+        super().__init__(message, Kind.UNAVAILABLE)
+        self.wait_ms = wait_ms
+
+
+class OrderShares:
+    """The counts are in memory, so they start at zero on a new leader."""
+
+    def __init__(self) -> None:
+        self._ordered_unix_ms: dict[tuple[str, str], list[int]] = {}  # by tenant and issuer, within the last hour
+
+    def take(
+        self,
+        due: Iterable[Certificate],
+        isolated: Collection[str],
+        now_unix_ms: int,
+        running: Collection[Certificate] = (),
+    ) -> list[Certificate]:
+        """Tenants take turns, the least busy first. Within one, renewals come first and repeated failures last."""
+        self._ordered_unix_ms = {
+            key: recent
+            for key, times in self._ordered_unix_ms.items()
+            if (recent := [each for each in times if 0 <= now_unix_ms - each < HOUR_MS])
+        }
+        lanes, tenants = Counter(map(_lane, running)), Counter(each.meta.tenant for each in running)
+        queues: dict[str, list[Certificate]] = {}
+        for each in sorted(due, key=lambda each: (not each.chain_pem, each.failures, each.renew_unix_ms)):
+            queues.setdefault(each.meta.tenant, []).append(each)
+        taken: list[Certificate] = []
+        in_turn = (queues[tenant] for tenant in sorted(queues, key=tenants.__getitem__))
+        for each in filter(None, chain.from_iterable(zip_longest(*in_turn))):
+            if (count := len(running) + len(taken)) >= AT_ONCE_MAX:
+                break
+            if lanes[_lane(each)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
+                continue
+            if each.meta.tenant in isolated and each.issuer != CLUSTER_ISSUER:
+                times = self._ordered_unix_ms.setdefault((each.meta.tenant, each.issuer), [])
+                if len(times) >= ORDERS_AN_HOUR_MAX:
+                    continue
+                times.append(now_unix_ms)
+            lanes[_lane(each)] += 1
+            taken.append(each)
+        return taken
+
+
+def _lane(certificate: Certificate) -> tuple[str, str, bool]:
+    return certificate.meta.tenant, certificate.issuer, certificate.meta.name.startswith("*")

@@ -1,0 +1,220 @@
+"""Which certificates the routes need, and when each is ordered. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+
+from cryptography import x509
+
+from daemon.network.ingress.certificates.user_provided import ContentOf, described
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import validity_unix_ms
+from daemon.state.rehearsal import refuse_in_rehearsal
+from daemon.state.routes import routed_services
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate, Fault, Issuer, OwnCertificate, RetryCertificateRequest, RouteTls
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
+from spec.http.faults import ends_unix_ms
+from spec.http.issuers import LETS_ENCRYPT_DIRECTORY
+from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
+from spec.rehearsal import HELD_BACK
+from spec.words import utc_text
+
+DAY_MS = 86_400_000
+RETRY_MS_MIN, RETRY_MS_MAX = 60_000, 3_600_000  # tripling: Let's Encrypt allows five failures an hour
+RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS  # it pauses a name after 1,152 failures in a row, and forgets one a day
+SHORT_LIFETIME_MS_MAX = 10 * DAY_MS
+PROBLEM_CHARACTERS_MAX = 2000
+CHANGES_MAX = 100  # in one transaction
+
+
+def wanted_certificates(store: Store) -> dict[str, tuple[str, str]]:
+    """Host name -> issuer and tenant."""
+    return {host: (tls.issuer, tenant) for host, (tls, tenant) in _tls_of_hosts(store).items() if tls.issuer}
+
+
+def _tls_of_hosts(store: Store) -> dict[str, tuple[RouteTls, str]]:
+    return {
+        host: (route.tls, tenant_of(service))
+        for service in routed_services(store)
+        if not service.removing
+        for route in service.spec.http.routes
+        if route.tls.issuer or route.tls.certificate.name
+        for host in route.hosts
+    }
+
+
+def plan_certificates(
+    store: Store, now_unix_ms: int, new_id: Callable[[], str], content_of: ContentOf = lambda _: None
+) -> TransactionBuilder:
+    """One from ACME that no route needs is kept, without issuer, until it expires: servers limit repeated orders."""
+    builder, wanted = TransactionBuilder(), _tls_of_hosts(store)
+
+    def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
+        return objects.Meta(id=new_id(), name=name, tenant=tenant, format=1)
+
+    issuers = {tls.issuer for tls, _ in wanted.values()}
+    if LETS_ENCRYPT in issuers and store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
+        builder.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
+    known = {each.meta.name: each for each in store.table(Certificate)}
+    for host in sorted(wanted.keys() | known.keys()):
+        if len(builder) >= CHANGES_MAX:
+            break
+        (tls, tenant), before = wanted.get(host) or (RouteTls(), ""), known.get(host)
+        own = OwnCertificate()
+        if tls.certificate.name:
+            own = described(tls, before.own if before is not None else own, content_of, now_unix_ms)
+        if before is None:
+            builder.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
+        elif host not in wanted and not _is_worth_keeping(before, now_unix_ms):
+            builder.delete(before)
+        elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or own != before.own:
+            after = deepcopy(before)
+            after.issuer, after.meta.tenant = tls.issuer, tenant or before.meta.tenant
+            after.ClearField("own")
+            if own.secret:
+                after.own.CopyFrom(own)
+            if tls.issuer != before.issuer:
+                _start_over(after)
+            builder.update(after)
+    return builder
+
+
+def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
+    ordered = certificate.issued_by != CLUSTER_ISSUER and certificate.not_after_unix_ms >= now_unix_ms
+    return ordered or certificate.limited_until_unix_ms > now_unix_ms
+
+
+def plan_retry(store: Store, request: RetryCertificateRequest, now_unix_ms: int) -> TransactionBuilder:
+    """The pauses start again from the shortest. Raises Refused."""
+    host = request.host.lower().removesuffix(".")
+    before = store.table(Certificate).unique("name", host)
+    if before is None or not before.issuer:
+        raise Refused(f"no route gets a certificate for {host!r:.300} from an issuer", Kind.NOT_FOUND)
+    if before.issuer != CLUSTER_ISSUER:
+        refuse_in_rehearsal(store, "orders of certificates")
+    until = limited_until(before, store.table(Issuer).unique("name", before.issuer), now_unix_ms)
+    if until and not request.force:
+        raise Refused(
+            f"{before.issuer} has limited orders for {host} until {utc_text(until)}; if it has lifted the limit, "
+            "add --force",
+            Kind.NOT_POSSIBLE,
+        )
+    if before.chain_pem and not (before.failures or until):
+        raise Refused(f"no order for {host} has failed", Kind.NOT_POSSIBLE)
+    after = deepcopy(before)
+    after.renew_unix_ms, after.failures = 0, min(before.failures, 1)
+    _lift_limit(after)
+    return TransactionBuilder().update(after)
+
+
+def plan_held(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    """Of a rehearsal: tells why the ACME certificates that are due are not ordered."""
+    builder = TransactionBuilder()
+    for before in store.table(Certificate):
+        due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= now_unix_ms
+        if due and before.problem != HELD_BACK and len(builder) < CHANGES_MAX:
+            after = deepcopy(before)
+            after.problem = HELD_BACK
+            builder.update(after)
+    return builder
+
+
+def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
+    """0 unless it is now. The limit is the server's, so it outlasts an issuer that is removed and created again."""
+    holds = issuer is not None and issuer.directory == certificate.limited_by
+    return certificate.limited_until_unix_ms if holds and certificate.limited_until_unix_ms > now_unix_ms else 0
+
+
+def plan_ended_faults(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    builder = TransactionBuilder()
+    for fault in store.table(Fault):
+        if ends_unix_ms(fault) <= now_unix_ms:
+            builder.delete(fault)
+    return builder
+
+
+def origin(certificate: Certificate, issuer: Issuer | None) -> str:
+    """For `issued_by`."""
+    return issuer.directory if issuer is not None else certificate.issuer
+
+
+def is_due(
+    certificate: Certificate, issuer: Issuer | None, now_unix_ms: int, key_epoch: int = 0, route_ca_id: str = ""
+) -> bool:
+    """`key_epoch`: the cluster's `route_key_epoch`. `route_ca_id`: of the CA that signs for `tls: cluster` now."""
+    if limited_until(certificate, issuer, now_unix_ms):
+        return False
+    if now_unix_ms >= certificate.renew_unix_ms:
+        return True
+    if certificate.failures:  # an issuer that was created again may have been corrected
+        return issuer is not None and issuer.meta.created_unix_ms > certificate.meta.updated_unix_ms
+    if certificate.key_epoch < key_epoch or (
+        certificate.issuer == CLUSTER_ISSUER and certificate.route_ca_id != route_ca_id
+    ):
+        return True
+    return certificate.issued_by != origin(certificate, issuer) and (
+        issuer is not None or certificate.issuer == CLUSTER_ISSUER
+    )
+
+
+def moment_of(certificate: Certificate, share: float) -> int:
+    """When this share of its lifetime is over."""
+    return certificate.not_before_unix_ms + int(
+        share * (certificate.not_after_unix_ms - certificate.not_before_unix_ms)
+    )
+
+
+def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_unix_ms: int) -> None:
+    certificate.chain_pem, certificate.issued_by = chain_pem.decode(), issued_by
+    validity = validity_unix_ms(x509.load_pem_x509_certificate(chain_pem))
+    certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
+    _start_over(certificate)
+    _lift_limit(certificate)
+    certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)  # whatever the clocks say
+
+
+def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> None:
+    urgent = certificate.not_after_unix_ms > now_unix_ms or certificate.issuer == CLUSTER_ISSUER
+    pause_ms_max = RETRY_MS_MAX if urgent else RETRY_WITHOUT_CERTIFICATE_MS_MAX
+    certificate.renew_unix_ms = now_unix_ms + min(RETRY_MS_MIN * 3 ** min(certificate.failures, 8), pause_ms_max)
+    certificate.failures += 1
+    _lift_limit(certificate)
+    certificate.problem, certificate.key_authorization = _shortened(problem), ""
+
+
+def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> None:
+    """After `note_failure`. An older leader knows only `renew_unix_ms`."""
+    certificate.limited_by, certificate.limited_until_unix_ms = directory, until_unix_ms
+    certificate.renew_unix_ms = max(certificate.renew_unix_ms, until_unix_ms)
+    certificate.problem = _shortened(f"limited until {utc_text(until_unix_ms)}: {certificate.problem}")
+
+
+def note_advice(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
+    """From half of the lifetime on, a server that cannot be asked is a problem, though no renewal has failed yet."""
+    if renew_unix_ms is not None:
+        certificate.renew_unix_ms = min(renew_unix_ms, moment_of(certificate, 0.9))
+    certificate.problem = _shortened(problem) if now_unix_ms >= moment_of(certificate, 0.5) else ""
+
+
+def _start_over(certificate: Certificate) -> None:
+    short = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
+    certificate.renew_unix_ms, certificate.failures = moment_of(certificate, 1 / 2 if short else 2 / 3), 0
+    certificate.problem = certificate.key_authorization = ""
+
+
+def _lift_limit(certificate: Certificate) -> None:
+    certificate.limited_by, certificate.limited_until_unix_ms = "", 0
+
+
+def _shortened(problem: str) -> str:
+    """One line. Servers put the link that helps at the end."""
+    text, half = (
+        " ".join("".join(each if each.isprintable() else " " for each in problem).split()),
+        PROBLEM_CHARACTERS_MAX // 2,
+    )
+    return text if len(text) <= PROBLEM_CHARACTERS_MAX else f"{text[: half - 5]} ... {text[-half:]}"

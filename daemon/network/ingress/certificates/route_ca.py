@@ -1,0 +1,157 @@
+"""The CA of routes with `tls: cluster`. Browsers trust it, so it must not be the CA that hosts and operators trust."""
+
+from __future__ import annotations
+
+import ipaddress
+import secrets
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from daemon.network.ingress.certificates.plan import wanted_certificates
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import CertificateAuthority, load_certificate, validity_unix_ms
+from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.identity import Identity
+from daemon.state.route_ca import permits, route_authority
+from proto import objects_pb2 as objects
+from proto.route_ca_pb2 import RotateRouteCaRequest, RouteAuthority, RouteCa, RouteCaReply
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.http.routes import CLUSTER_ISSUER
+from spec.tenants import parse_domain
+
+DOMAINS_MAX = 32  # so that the certificate stays below CERTIFICATE_BYTES_MAX
+_ALL_ADDRESSES = [x509.IPAddress(ipaddress.ip_network(each)) for each in ("0.0.0.0/0", "::/0")]
+
+
+def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAuthority:
+    """The CA that signs for `host`. Raises Refused."""
+    stored = route_authority(store)
+    if not stored.certificate_pem:
+        return open_authority(cluster_of(store), identity.cluster_key)
+    if not permits(stored.domains, host):
+        raise Refused("it is not in a domain of the CA for routes", Kind.NOT_POSSIBLE)
+    return CertificateAuthority.from_pem(stored.certificate_pem.encode(), opened_field(identity, stored, "sealed_key"))
+
+
+def describe(store: Store) -> RouteCaReply:
+    stored = route_authority(store)
+    current = _described(stored.certificate_pem or cluster_of(store).ca_certificate_pem.decode(), stored.domains)
+    current.is_cluster_ca = not stored.certificate_pem
+    prepared = _described(stored.next_certificate_pem, stored.next_domains) if stored.next_certificate_pem else None
+    return RouteCaReply(current=current, next=prepared)
+
+
+def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], str]) -> RouteAuthority:
+    """For a new cluster."""
+    authority = _opened(RouteAuthority(), identity, new_id)
+    _prepare(authority, (), now_unix_ms)
+    _switch(authority)
+    seal_fields(identity, authority)
+    return authority
+
+
+def plan_rotation(
+    store: Store, identity: Identity, request: RotateRouteCaRequest, now_unix_ms: int, new_id: Callable[[], str]
+) -> TransactionBuilder:
+    """Raises Refused."""
+    authority = _opened(route_authority(store), identity, new_id)
+    if request.step == request.STEP_PREPARE:
+        if authority.next_certificate_pem:
+            raise Refused(
+                "a new CA is prepared already; switch to it with --finish, or drop it with --cancel", Kind.CONFLICT
+            )
+        domains = _parsed(request.domains or (() if request.any_domain else authority.domains))
+        _check_domains(store, domains)
+        _prepare(authority, domains, now_unix_ms)
+    elif request.step not in (request.STEP_FINISH, request.STEP_CANCEL):
+        raise Refused("the step must be to prepare, to finish or to cancel")
+    elif not authority.next_certificate_pem:
+        raise Refused("no new CA is prepared; `fairway route rotate-ca` prepares one", Kind.NOT_POSSIBLE)
+    elif request.step == request.STEP_FINISH:
+        _check_domains(store, authority.next_domains)
+        _switch(authority)
+    else:
+        _drop_next(authority)
+    seal_fields(identity, authority)
+    return TransactionBuilder().put(authority)
+
+
+def replace_route_ca(
+    store: Store,
+    identity: Identity,
+    builder: TransactionBuilder,
+    now_unix_ms: int,
+    new_id: Callable[[], str],
+    *,
+    stolen: bool = True,
+) -> None:
+    """For the rotation of the cluster's CA. `stolen`: the keys of the current and the prepared CA are not to be used
+    again. Otherwise only routes that still depend on the cluster's CA get another."""
+    authority = _opened(route_authority(store), identity, new_id)
+    if authority.certificate_pem and not stolen:
+        return
+    if stolen or not authority.next_certificate_pem:
+        domains = authority.next_domains if authority.next_certificate_pem else authority.domains
+        _prepare(authority, list(domains), now_unix_ms)
+    _switch(authority)
+    seal_fields(identity, authority)
+    builder.put(authority)
+
+
+def _parsed(domains: Sequence[str]) -> list[str]:
+    if len(domains) > DOMAINS_MAX:
+        raise Refused(f"the CA can be limited to at most {DOMAINS_MAX} domains")
+    try:
+        return sorted(set(map(parse_domain, domains)))
+    except ValueError as error:
+        raise Refused(str(error)) from error
+
+
+def _check_domains(store: Store, domains: Sequence[str]) -> None:
+    hosts = (host for host, (issuer, _) in wanted_certificates(store).items() if issuer == CLUSTER_ISSUER)
+    if outside := sorted(host for host in hosts if not permits(domains, host)):
+        named = ", ".join(outside[:5]) + ", ..." * (len(outside) > 5)
+        raise Refused(f"routes use `tls: cluster` outside these domains: {named}", Kind.CONFLICT)
+
+
+def _opened(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str]) -> RouteAuthority:
+    """A copy with its keys in the clear."""
+    if not stored.meta.id:
+        return RouteAuthority(meta=objects.Meta(id=new_id(), name="routes", format=1))
+    authority = deepcopy(stored)
+    authority.sealed_key = opened_field(identity, stored, "sealed_key")
+    authority.sealed_next_key = opened_field(identity, stored, "sealed_next_key")
+    return authority
+
+
+def _prepare(authority: RouteAuthority, domains: Sequence[str], now_unix_ms: int) -> None:
+    extensions: list[tuple[x509.ExtensionType, bool]] = [
+        (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)
+    ]
+    if domains:
+        extensions.append((x509.NameConstraints(list(map(x509.DNSName, domains)), _ALL_ADDRESSES), True))
+    # Trust stores file CAs by name, and hold two of these during a switch.
+    made = CertificateAuthority.create(f"for routes {secrets.token_hex(6)}", now_unix_ms, extensions=extensions)
+    authority.next_certificate_pem, authority.sealed_next_key = made.certificate_pem().decode(), made.key_pem()
+    authority.next_domains[:] = domains
+
+
+def _switch(authority: RouteAuthority) -> None:
+    authority.certificate_pem, authority.sealed_key = authority.next_certificate_pem, authority.sealed_next_key
+    authority.domains[:] = authority.next_domains
+    _drop_next(authority)
+
+
+def _drop_next(authority: RouteAuthority) -> None:
+    authority.next_certificate_pem, authority.sealed_next_key = "", b""
+    del authority.next_domains[:]
+
+
+def _described(pem: str, domains: Sequence[str]) -> RouteCa:
+    expires_unix_ms = validity_unix_ms(load_certificate(pem.encode()))[1]
+    return RouteCa(certificate_pem=pem, domains=domains, expires_unix_ms=expires_unix_ms)

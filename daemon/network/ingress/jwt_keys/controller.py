@@ -1,0 +1,155 @@
+"""The leader fetches and stores the keys of routes with `auth.jwt.url`, so no request waits for a key server."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import subprocess
+from collections import Counter
+from dataclasses import dataclass
+from functools import partial
+from urllib.parse import urlsplit
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.network.ingress import auth as plan
+from daemon.node import http_client
+from daemon.node.config.settings import proxy_settings
+from daemon.node.errors import Refused
+from daemon.node.identity.file_sealing import content_of
+from daemon.node.outgoing import AddressRefused, Guard
+from daemon.state import address_guards
+from daemon.state.tenants import isolated_tenant
+from net.proxy import validation
+from net.proxy.model import DesiredProxy, ProxySettings
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, JwtAuth, Route
+from proto.key_sets_pb2 import KeySet
+from proto.process.fault_boundary import describe
+from raft.store import Store
+from spec.http.auth import REFRESH_MS, key_set_name
+from spec.http.files import authorities_in
+
+logger = logging.getLogger(__name__)
+
+AT_ONCE_MAX, TENANT_AT_ONCE_MAX = 64, 8
+RETRY_S_MIN, RETRY_S_MAX = 2.0, 60.0
+ANSWER_BYTES_MAX, ANSWER_S_MAX = 512 << 10, 5.0
+_validating = trio.CapacityLimiter(1)
+
+
+@dataclass(frozen=True)
+class _Next:
+    at_s: float = 0.0
+    failures: int = 0
+
+
+class KeySetKeeper:
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+        self._next: dict[tuple[plan.Key, str, int], _Next] = {}  # a new CA or interval is tried at once
+
+    def loop(self) -> Loop:
+        return Loop("JWT keys", 60, self._round, wakes=changes_to("services"), share_max=0.05)
+
+    async def _round(self) -> float | None:
+        store, now_s = self._context.store, trio.current_time()
+        wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
+        self._next = {each: self._next.get(each, _Next()) for each in wanted}
+        if len(store.table(KeySet)):
+            await self._context.leading().writer.carry_out(plan.plan_unused)
+        taken: Counter[str] = Counter()
+        async with trio.open_nursery() as nursery:
+            for source in sorted(wanted, key=lambda each: self._next[each].at_s):
+                tenant = source[0][0]
+                if self._next[source].at_s <= now_s and taken[tenant] < TENANT_AT_ONCE_MAX:
+                    taken[tenant] += 1
+                    nursery.start_soon(self._refresh, source, wanted[source])
+                if taken.total() == AT_ONCE_MAX:
+                    break
+        return min((max(each.at_s - trio.current_time(), 0) for each in self._next.values()), default=None)
+
+    async def _refresh(self, source: tuple[plan.Key, str, int], auth: JwtAuth) -> None:
+        context, key, keys = self._context, source[0], None
+        before = context.store.table(KeySet).unique("name", key) or KeySet()
+        try:
+            use_proxy = isolated_tenant(context.store, key[0]) is None  # a proxy evades a tenant's guard
+            check = partial(guard, context.store, key[0], auth.url)
+            fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
+            if fetched not in ("", before.keys):
+                await trio.to_thread.run_sync(
+                    check_with_envoy, fetched, proxy_settings(context.config), limiter=_validating
+                )
+            keys, problem = fetched, "" if fetched else "the server has no public key that the proxy can use"
+        except Refused as refused:
+            problem = refused.message
+        except Exception as error:  # it must not end the fetches of other routes
+            problem = describe(error)
+            logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
+        every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
+        wait_s = min(every_s, RETRY_S_MIN * 2 ** min(failures, 10), RETRY_S_MAX) if problem else every_s
+        await context.leading().writer.commit(
+            lambda store, now, new_id: (plan.plan_fetched(store, now, new_id, key, keys, problem), None), "leader"
+        )
+        self._next[source] = _Next(trio.current_time() + wait_s, failures + 1 if problem else 0)
+        if problem != before.problem:
+            logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")
+
+    def _ca_pem(self, auth: JwtAuth) -> str:
+        if not auth.HasField("ca"):
+            return ""
+        identity, file = self._context.identity, self._context.store.get(objects.TaskFile, auth.ca.file_id)
+        pem = file and authorities_in(content_of(file, identity.cluster_id, identity.cluster_key))
+        if not pem:  # which would mean the public CAs
+            raise Refused(f"config {auth.ca.name} has no certificate")
+        return pem
+
+
+def guard(store: Store, tenant: str, url: str, address: str) -> str:
+    """As for webhooks. Raises OSError."""
+    if isolated_tenant(store, tenant) is None:
+        return address_guards.refusal(store, url, address)
+    return address_guards.confined_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
+
+
+async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:
+    """Those that the proxy can use; empty where the server has none. Raises Refused, which quotes no answer."""
+    request = http_client.Request(
+        url=url,
+        headers={"accept": "application/json"},
+        ca_pem=ca_pem,
+        ca_option="auth.jwt.ca",
+        guard=refused,
+        use_proxy=use_proxy,
+        response_bytes_max=ANSWER_BYTES_MAX,
+        response_s_max=ANSWER_S_MAX,
+    )
+    try:
+        response = await http_client.send(request)
+    except (http_client.BadUrl, AddressRefused, http_client.NoResponse) as error:
+        raise Refused(str(error)) from None
+    if response.problem:
+        raise Refused(response.problem)
+    try:
+        return await trio.to_thread.run_sync(_usable, response.body.decode(errors="replace"))
+    except ValueError as error:
+        raise Refused(f"the answer of {urlsplit(url).hostname} is of no use: {error}") from None
+
+
+def _usable(text: str) -> str:
+    return str(importlib.import_module(".public_keys", __package__).usable_keys(text))
+
+
+def check_with_envoy(keys: str, settings: ProxySettings) -> None:
+    """Keys that Envoy refuses would stop the changes of all routes. Blocking. Raises Refused."""
+    route = Route(jwt_auth=JwtAuth(url="any"))
+    service = objects.Frontend(service_id="any", service="any", app="any", http=Http(port=1, routes=[route]))
+    desired = DesiredProxy([service], lambda _: None, key_sets={("", key_set_name(route.jwt_auth)): keys})
+    try:
+        refusal = validation.refusal(desired, settings)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Refused(f"the keys cannot be checked, since Envoy does not run: {error}") from error
+    if refusal:
+        raise Refused("the proxy cannot use the keys that the server has")

@@ -1,0 +1,55 @@
+"""The keys of a key server that the proxy can use. Pure; imported when first needed."""
+
+from __future__ import annotations
+
+import json
+
+from joserfc.jwk import RSAKey
+
+from daemon.access.oidc.signatures import KEYS_MAX, signing_keys
+from spec.http.auth import KEY_SET_BYTES_MAX
+
+RSA_BITS_MIN, RSA_BITS_MAX = 2048, 8192
+_ALGORITHMS = {  # by curve
+    None: ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
+    "P-256": ("ES256",),
+    "P-384": ("ES384",),
+    "P-521": ("ES512",),
+    "Ed25519": ("EdDSA",),
+}
+_PUBLIC = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x")}
+_BASE64URL = str.maketrans("+/", "-_", "=")
+
+
+def usable_keys(text: str) -> str:
+    """As a key set that is the same in whatever order they came; empty where there are none. A shared secret (`oct`)
+    is left out, since anybody can read it there. Raises ValueError, which quotes nothing."""
+    try:
+        given = json.loads(text.removeprefix("\ufeff"))
+    except (ValueError, RecursionError):
+        given = None
+    if isinstance(given, dict) and "jwks_uri" in given:
+        raise ValueError("it is the provider's discovery document; use the jwks_uri in it")
+    if not isinstance(given, dict) or not isinstance(given.get("keys"), list):
+        raise ValueError('it is not a JSON Web Key Set: {"keys": [...]}')
+    found = set()
+    for each in signing_keys({"keys": [_in_base64url(each) for each in given["keys"][:KEYS_MAX]]}):
+        said = each.as_dict(private=False)
+        key = {name: said[name] for name in ("kty", "kid", "alg", *_PUBLIC[each.key_type]) if name in said}
+        allowed = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
+        if isinstance(each, RSAKey):
+            numbers = each.public_key.public_numbers()
+            if numbers.e not in (3, 65_537) or not RSA_BITS_MIN <= numbers.n.bit_length() <= RSA_BITS_MAX:
+                continue
+        if allowed and key.get("alg", allowed[0]) in allowed:
+            found.add(json.dumps(key, separators=(",", ":")))
+    if len(keys := f'{{"keys":[{",".join(sorted(found))}]}}') > KEY_SET_BYTES_MAX:
+        raise ValueError(f"its keys take more than {KEY_SET_BYTES_MAX >> 10} KiB")
+    return keys if found else ""
+
+
+def _in_base64url(key: object) -> object:
+    """Some servers write the numbers in plain Base64."""
+    if not isinstance(key, dict):
+        return key
+    return key | {name: key[name].translate(_BASE64URL) for name in "nexy" if isinstance(key.get(name), str)}

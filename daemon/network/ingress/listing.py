@@ -1,0 +1,86 @@
+"""Routes as operators see them: `fairway route ls` and `fairway route test`. Pure."""
+
+from __future__ import annotations
+
+from daemon.network.ingress.auth import key_set_problem
+from daemon.network.ingress.route_names import RouteNames
+from daemon.state.endpoints import endpoint_of, frontend_of
+from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
+from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
+from proto import http_pb2 as http
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import whole
+from spec.http.backends import passes_through
+from spec.http.matching import names_covering
+from spec.http.routes import forwards
+from spec.tenants import domain_owners
+
+
+def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
+    """A route that is hidden may be the one that sets `tls` for a host name."""
+    views, shown = [], _table(store)
+    table = shown if store is whole(store) else _table(whole(store))
+    for host, entries in shown.items():
+        name = certified_as(table, host)
+        of_http = tls_of(table.get(name, ()))
+        issued = whole(store).table(http.Certificate).unique("name", name or host)
+        for entry in entries:
+            tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else of_http
+            view = http.RouteView(
+                name=names.shown(entry.name), host=host, route=entry.route, tenant=entry.service.tenant
+            )
+            view.backends.extend(_backends(store, entry))
+            view.route.ClearField("hosts")
+            if any(each.weight and not each.addresses for each in view.backends):
+                view.problem = "no ready task"
+            if passes_through(entry.route):
+                view.tls = "passthrough"
+            if tls is not None:
+                view.tls = tls.issuer or "secret"
+            if tls is not None and not tls.issuer and issued is not None:
+                view.expires_unix_ms, view.problem = issued.own.not_after_unix_ms, issued.own.problem or view.problem
+            if tls is not None and tls.issuer:
+                issued = issued or http.Certificate()
+                view.expires_unix_ms = issued.not_after_unix_ms
+                view.limited_until_unix_ms = issued.limited_until_unix_ms
+                view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
+            view.problem = key_set_problem(store, entry.service.tenant, entry.route.jwt_auth) or view.problem
+            views.append(view)
+    return views
+
+
+def is_served_by_others(store: Store, host: str) -> bool:
+    """Whether a wildcard, or a route without hosts, seems to serve the name only because `store` hides whose it is."""
+    names, shown = names_covering(host), _table(store)
+    seeming = next((name for name in names if name in shown), "")
+    if not seeming:
+        return False
+    table = _table(whole(store))
+    withheld = withheld_names(table, domain_owners(whole(store).table(objects.Tenant)))
+    return seeming != next(name for name in names if name in table or name in withheld)
+
+
+def _table(store: Store) -> dict[str, list[Entry]]:
+    routed = (frontend_of(store, each) for each in store.table(objects.Service) if each.spec.http.routes)
+    clusters = store.table(objects.Cluster) if store is whole(store) else ()  # the page belongs to no tenant
+    return route_table([*filter(None, routed), *(each for one in clusters for each in page_frontends(one))])
+
+
+def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
+    route, found = entry.route, []
+    if entry.service.service_id == WEB_PAGE:
+        up = page_endpoints(each for each in store.table(objects.Node) if each.state != objects.NODE_STATE_DOWN)
+        addresses = [f"{each.address}:{entry.service.http.port}" for each in up]
+        return [http.BackendView(service=entry.service.service, weight=1, addresses=addresses)]
+    own = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
+    for backend in (route.backends or [own]) if forwards(route) else ():
+        found.append(http.BackendView(service=backend.service, weight=backend.weight))
+        service = store.table(objects.Service).unique(
+            "name", (entry.service.tenant, entry.service.app, backend.service)
+        )
+        if service is not None:
+            endpoints = (endpoint_of(store, task) for task in store.table(objects.Task).by("service", service.meta.id))
+            port = backend.port or service.spec.http.port
+            found[-1].addresses.extend(sorted(f"{each.address}:{port}" for each in endpoints if each and each.ready))
+    return found

@@ -1,0 +1,130 @@
+"""From what the host knows of the cluster to what its proxy should do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.agent.network.http_services import HttpServices
+from daemon.agent.network.region_calls import RegionCalls
+from daemon.network.ingress.certificates.issuing import challenge_certificate
+from daemon.node.host.reachability import Reach
+from daemon.node.host.view import HostView
+from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.routes import serves_ingress
+from net import ipv6_support
+from net.proxy.faults import PLANNER
+from net.proxy.model import DesiredProxy, SecretName, mesh_port
+from proto.formats.authorities import bundle_of
+from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
+from proto.objects_pb2 import Task
+from proto.process.fault_boundary import RoundFaultBoundary
+from spec.tenants import domain_owners
+
+COUNTERS_MAX = 3  # hosts that stand in for each other
+
+
+class ProxyView:
+    """What it gives is equal to what it gave before, unless something has changed for the proxy."""
+
+    def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
+        self._view, self._node_id, self._secret = view, node_id, secret
+        self._http, self._calls, self._verdicts = HttpServices(), RegionCalls(node_id, PLANNER), Reach(PLANNER)
+        self._of_calls, self._of_proofs = RoundFaultBoundary(PLANNER), RoundFaultBoundary(PLANNER)
+        self._proofs: dict[tuple[str, str], bytes] = {}
+        self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes
+        self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
+
+    @property
+    def faults(self) -> dict[str, str]:
+        """An object that cannot be read at all is reported by the firewall, which reads all of them."""
+        return self._calls.boundary.faults | self._of_calls.faults | self._of_proofs.faults
+
+    def retry(self) -> None:
+        """Makes the next `desired` try again what has failed."""
+        self._reach = (None, frozenset())
+        self._calls.retry()
+        self._verdicts.retry()
+
+    def desired(self) -> DesiredProxy | None:
+        """None where no service uses the proxy."""
+        view, http = self._view, self._http
+        http.follow(view)
+        self._calls.follow(view, http.services)
+        cluster, node = view.cluster, view.node(self._node_id)
+        if not (http.services or self._calls.crossings) or cluster is None or node is None:
+            self._of_calls.reset()
+            self._of_proofs.reset()
+            return None
+        certificates = {item.certificate.meta.name: item.certificate for _, item in view.items_of("certificate")}
+        asked = [
+            (host, each.key_authorization)
+            for host, each in certificates.items()
+            if each.key_authorization and each.challenge == CHALLENGE_KIND_TLS_ALPN
+        ]
+        self._proofs = {
+            each: pem
+            for each in asked
+            if (
+                pem := self._proofs.get(each)
+                or self._of_proofs.run(certificates[each[0]].meta.id, challenge_certificate, *each)
+            )
+        }
+        self._of_proofs.end_round()
+        return DesiredProxy(
+            services=http.services,
+            secret=self._secret,
+            endpoints=http.endpoints(view),
+            serves_ingress=serves_ingress(node),
+            certificates=certificates,
+            challenges={host: pem for (host, _), pem in self._proofs.items()},
+            faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda each: each.meta.name),
+            cluster_id=cluster.meta.id,
+            ca_pem=bundle_of(cluster).decode(),
+            zone=node.meta.labels.get(ZONE_LABEL, ""),
+            tunnel_address=node.network.tunnel_address,
+            ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.is_there() else "",
+            counters=self._counting_hosts(),
+            members=http.members,
+            allowed_calls=self._allowed_calls(),
+            key_sets={
+                (item.key_set.meta.tenant, item.key_set.meta.name): item.key_set.keys
+                for _, item in view.items_of("key_set")
+            },
+            domains=domain_owners(item.tenant for _, item in view.items_of("tenant")),
+            fallbacks=self._calls.fallbacks,
+            crossings=self._calls.crossings,
+            offers=self._calls.offers,
+        )
+
+    def crosses(self, task: Task) -> bool:
+        """Whether calls of a task on this host may go to another region."""
+        self._http.follow(self._view)
+        self._calls.follow(self._view, self._http.services)
+        return any(task.address in each.sources for each in self._calls.crossings)
+
+    def _counting_hosts(self) -> list[str]:
+        if self._counters[0] != (version := self._view.version("node")):
+            hosts = sorted((each.network for each in self._view.nodes if each.network.block), key=lambda e: e.ordinal)
+            self._counters = version, [each.tunnel_address for each in hosts[:COUNTERS_MAX]]
+        return self._counters[1]
+
+    def _allowed_calls(self) -> frozenset[tuple[str, str]]:
+        """As the kernel would decide without the mesh."""
+        view, local = self._view, set(self._http.members)
+        state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
+        if local and state != self._reach[0]:
+            self._verdicts.follow(view)
+            members = {each.service_id: each for each in self._http.services if each.http.HasField("mesh")}
+            pairs = {pair for own in local for other in members for pair in ((own, other), (other, own))}
+            allowed = frozenset(
+                (caller, target)
+                for caller, target in pairs
+                if self._of_calls.run(
+                    target, self._verdicts.allows, members[caller], members[target], mesh_port(members[target])
+                )
+            )
+            self._reach = (state, allowed)
+            self._of_calls.end_round()
+        elif not local:
+            self._of_calls.reset()
+        return self._reach[1]

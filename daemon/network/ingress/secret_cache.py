@@ -1,0 +1,130 @@
+"""The keys and files that this host's proxy needs: fetched from voters, and kept in memory across restarts."""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+import grpc
+import trio
+
+from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.node.errors import Refused
+from daemon.node.identity.certificates import load_certificate
+from net.proxy.model import ProxySettings, SecretName
+from proto.formats.authorities import issuer_among
+from proto.http_pb2 import ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+from proto.process import clock, durable
+
+logger = logging.getLogger(__name__)
+
+ASK_S_MAX = 2.0
+NAMES_AT_ONCE_MAX = 200
+IDENTITY_RENEWED_AFTER_S = 86_400
+IDENTITIES_KEPT_MAX = 1024
+_COPY = "held"
+Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
+
+
+class HeldSecrets:
+    """A plan says what it needs by asking for it."""
+
+    def __init__(
+        self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SealedCopies | None = None
+    ) -> None:
+        self.outlast_reboot = False  # by a copy on disk
+        self._copies = copies
+        self._copied: bool | None = None  # not known
+        self.needed: set[SecretName] = set()
+        self.signer_pem = b""  # the CA that identities must be from; empty: not known
+        self._path, self._sources = settings.folder / "held", sources
+        self._held: dict[tuple[int, str], ProxySecret] = {}
+        self._unsaved = False
+        try:
+            held = self._path.read_bytes()
+        except FileNotFoundError:
+            held = (copies.read(_COPY) if copies is not None else None) or b""
+        self._take(ReadProxySecretsReply.FromString(held))
+
+    def get(self, name: SecretName) -> bytes | None:
+        """A certificate that was renewed is used until the new one is here."""
+        self.needed.add(name)
+        held = self._held.get(name[:2])
+        return held.content if held is not None else None
+
+    def lacks(self, service_id: str) -> bool:
+        """Whether the identity of a service is needed, and not here."""
+        name = SecretName(ProxySecret.KIND_IDENTITY, service_id)
+        return name in self.needed and name[:2] not in self._held
+
+    def outdated(self) -> list[SecretName]:
+        return sorted(name for name in self.needed if not self._is_current(name))
+
+    def has_outdated_identities(self) -> bool:
+        return any(name.kind == ProxySecret.KIND_IDENTITY and name[:2] in self._held for name in self.outdated())
+
+    async def fetch(self) -> bool:
+        """Whether something has come."""
+        came = False
+        for source in self._sources():
+            while names := self.outdated()[:NAMES_AT_ONCE_MAX]:
+                try:
+                    with trio.fail_after(ASK_S_MAX):
+                        self._take(
+                            await source(
+                                ReadProxySecretsRequest(secrets=[ProxySecret(**each._asdict()) for each in names])
+                            )
+                        )
+                except (grpc.aio.AioRpcError, ConnectionError, Refused, trio.TooSlowError) as error:
+                    logger.debug("a voter gave no keys for the proxy: %s", error)
+                if not any(map(self._is_current, names)):
+                    break
+                came = True
+        return came
+
+    def forget_unneeded(self) -> None:
+        for key in self._held.keys() - {name[:2] for name in self.needed}:
+            del self._held[key]
+            self._unsaved = True
+
+    def save(self) -> None:
+        """The folder must be in memory by now."""
+        if self._unsaved:
+            durable.write(self._path, self._serialised(), 0o600)
+            self._unsaved, self._copied = False, None
+
+    def save_copy(self) -> None:
+        """Or removes it. Blocking. Raises OSError."""
+        if self._copies is None or self._copied == self.outlast_reboot:
+            return
+        if self.outlast_reboot:
+            self._copies.write(_COPY, self._serialised())
+        else:
+            self._copies.remove(_COPY)
+        self._copied = self.outlast_reboot
+
+    def _serialised(self) -> bytes:
+        return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()
+
+    def _take(self, reply: ReadProxySecretsReply) -> None:
+        for each in reply.secrets:
+            if each.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(each):
+                continue  # from a voter that is behind; the one that is held may still work
+            self._held[each.kind, each.id] = each
+            self._unsaved = True
+
+    def _is_from_signer(self, identity: ProxySecret) -> bool:
+        return not self.signer_pem or _is_from(identity.content, self.signer_pem)
+
+    def _is_current(self, name: SecretName) -> bool:
+        held = self._held.get(name[:2])
+        if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
+            is_young = clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            return is_young and self._is_from_signer(held)
+        return held is not None and held.version == name.version
+
+
+@functools.lru_cache(IDENTITIES_KEPT_MAX)
+def _is_from(identity_pem: bytes, ca_pem: bytes) -> bool:
+    return issuer_among(load_certificate(identity_pem), [load_certificate(ca_pem)]) is not None

@@ -1,0 +1,103 @@
+"""What a voter gives to a host's proxy: the keys of routes if it serves them, and the identities of its own tasks."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+
+from daemon.agent.session.connection import Leader
+from daemon.leader.context import VoterContext
+from daemon.network.ingress.certificates.issuing import workload_identity
+from daemon.network.ingress.secret_cache import NAMES_AT_ONCE_MAX, Source
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.file_sealing import content_of
+from daemon.node.identity.identity import Identity
+from daemon.node.rpc.peers import Peers
+from daemon.state.export_permission import has_export
+from daemon.state.routes import routed_services, serves_ingress
+from daemon.state.tasks import ended
+from net.proxy.model import INGRESS, ROUTES_OF, ROUTES_SUFFIX, SecretName, spiffe_id
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate, ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+from proto.process import clock
+from proto.process.grpc_trio import call
+from proto.regions_pb2 import Region
+from raft.store import Store
+from spec.http.files import proxy_files
+
+REPLY_BYTES_MAX = 1 << 20  # and one more secret; the host asks again for the rest
+
+
+def secret_sources(
+    voter: VoterContext | None, peers: Peers, leader: Callable[[], Leader | None], voters: Callable[[], list[Leader]]
+) -> list[Source]:
+    """Whom a host asks: itself if it votes, the leader, whose store is never behind, and one other voter."""
+
+    async def own(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
+        return give_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
+
+    async def other(host: Leader, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
+        return await call(peers.host(host.node_id, host.address, host.api_port).ReadProxySecrets(request))  # type: ignore[arg-type]
+
+    others = voters()
+    hosts = filter(None, [leader(), *random.sample(others, min(len(others), 1))])
+    return [*([partial(own, voter)] if voter is not None else []), *(partial(other, each) for each in hosts)]
+
+
+def give_secrets(
+    store: Store, identity: Identity, node_id: str, request: ReadProxySecretsRequest, now_unix_ms: int
+) -> ReadProxySecretsReply:
+    """Leaves out what the host may not have, and what this voter has not heard of yet. Raises Refused."""
+    node = store.get(objects.Node, node_id)
+    if node is None:
+        raise Refused("who asks is not a host of this cluster", Kind.DENIED)
+    routed = [each.spec.http for each in routed_services(store) if serves_ingress(node)]
+    files = {file.file_id for http in routed for file in proxy_files(http)}
+    hosts = {host for http in routed for route in http.routes for host in route.hosts}
+    names = _identities(store, identity.cluster_id, node_id)
+    exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
+    if routed or exported:
+        names[INGRESS] = spiffe_id(identity.cluster_id, None)
+    for service in (each for each in exported if routed and each.spec.export.failover):
+        names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
+    reply, size_bytes = ReadProxySecretsReply(), 0
+    for asked in request.secrets[:NAMES_AT_ONCE_MAX]:
+        file, issued = store.get(objects.TaskFile, asked.id), store.get(Certificate, asked.id)
+        if asked.kind == ProxySecret.KIND_FILE and file is not None and asked.id in files:
+            version, content = "", content_of(file, identity.cluster_id, identity.cluster_key)
+        elif (
+            asked.kind == ProxySecret.KIND_CERTIFICATE
+            and issued is not None
+            and issued.chain_pem
+            and issued.meta.name in hosts
+        ):
+            version = SecretName.of_certificate(issued).version
+            content = issued.chain_pem.encode() + opened_field(identity, issued, "sealed_key")
+        elif asked.kind == ProxySecret.KIND_IDENTITY and asked.id in names:
+            authority = open_authority(cluster_of(store), identity.cluster_key)
+            version, content = str(now_unix_ms), workload_identity(authority, names[asked.id], now_unix_ms)
+        else:
+            continue
+        reply.secrets.add(kind=asked.kind, id=asked.id, version=version, content=content)
+        if (size_bytes := size_bytes + len(content)) > REPLY_BYTES_MAX:
+            break
+    return reply
+
+
+def _identities(store: Store, cluster_id: str, node_id: str) -> dict[str, str]:
+    """Service id -> SPIFFE ID."""
+    found, paired = {}, bool(len(store.table(Region)))
+    for task in store.table(objects.Task).by("node", node_id):
+        service = store.get(objects.Service, task.service_id)
+        if not ended(task) and service is not None and (paired or service.spec.http.HasField("mesh")):
+            found[task.service_id] = _spiffe_id(cluster_id, service)
+    return found
+
+
+def _spiffe_id(cluster_id: str, service: objects.Service) -> str:
+    return spiffe_id(
+        cluster_id, objects.Frontend(tenant=service.meta.tenant, app=service.app, service=service.meta.name)
+    )

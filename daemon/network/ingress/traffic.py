@@ -1,0 +1,125 @@
+"""Request rate, errors and latency of this host's proxy: for `fairway stats --http`, metrics and the doctor."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Iterator
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.node.host.conditions import FAILING_ROUTES, PROXY_MEMORY
+from net.errors import NetworkError
+from net.proxy.memory import SHEDDING
+from net.proxy.model import ProxySettings
+from net.proxy.process import Envoy
+from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_answers, read_counts, read_sums, rotate_logs
+from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
+from proto.objects_pb2 import NodeCondition
+from proto.process import clock
+from spec.words import bytes_text, names_text
+
+SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
+WINDOW_S = 60
+LOG_LINES_MAX = 1_000
+FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
+SHORT_OF_MEMORY_ENDS = 0.7  # share of the limit
+
+Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
+
+
+class Traffic:
+    def __init__(self, settings: ProxySettings, reports: Reports) -> None:
+        self._settings, self._reports = settings, reports
+        self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
+        self.failing: list[tuple[str, str]] = []  # service and route
+        self._envoy: Envoy | None = None
+        self._short_of_memory = False
+
+    @property
+    def counts(self) -> dict[Flow, Counts]:
+        return self._samples[-1][1] if self._samples else {}
+
+    @property
+    def counted(self) -> tuple[float, dict[Flow, Counts]] | None:
+        """When the counters were read last, in monotonic seconds, and what they were."""
+        return self._samples[-1] if self._samples else None
+
+    async def totals(self) -> Totals:
+        """As they are now, with what only metrics need; empty where no proxy answers."""
+        if (envoy := self._envoy) is not None:
+            with contextlib.suppress(NetworkError):
+                return await trio.to_thread.run_sync(_read_totals, envoy)
+        return {}, {}
+
+    async def sample(self, envoy: Envoy | None) -> None:
+        """Where it is time to. Raises NetworkError, OSError."""
+        self._envoy = envoy
+        if envoy is None:
+            self._samples.clear()
+            self._report_memory(0)
+        elif not self._samples or clock.monotonic_s() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
+            self._report_memory(int((await trio.to_thread.run_sync(envoy.ask, "/memory"))["allocated"]))
+            await trio.to_thread.run_sync(rotate_logs, self._settings.log_folder)
+            self._samples.append((clock.monotonic_s(), await trio.to_thread.run_sync(read_counts, envoy)))
+        else:
+            return
+        failing = sorted(
+            {
+                (each.service, each.route)
+                for each in self._recent()
+                if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
+            }
+        )
+        if failing != self.failing:
+            self.failing = failing
+            message = failing_text(["/".join(each) for each in failing])
+            conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
+            self._reports.conditions(FAILING_ROUTES, conditions)
+
+    def _report_memory(self, used_bytes: int) -> None:
+        """Connections that a full proxy closes show in no route's errors."""
+        limit_bytes = self._settings.memory_bytes_max
+        short = used_bytes >= limit_bytes * (SHORT_OF_MEMORY_ENDS if self._short_of_memory else SHEDDING)
+        if short != self._short_of_memory:
+            self._short_of_memory = short
+            message = f"the proxy is near its limit of {bytes_text(limit_bytes)}; raise proxy.memory_bytes_max"
+            self._reports.conditions(PROXY_MEMORY, [NodeCondition(kind=PROXY_MEMORY, message=message)] if short else [])
+
+    async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
+        if count := min(request.log_lines, LOG_LINES_MAX):
+            return ReadTrafficReply(
+                log=await trio.to_thread.run_sync(
+                    last_lines, self._settings.log_folder, request.prefix, count, frozenset(request.apps)
+                )
+            )
+        return ReadTrafficReply(
+            routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))
+        )
+
+    def _recent(self) -> Iterator[RouteTraffic]:
+        if len(self._samples) < 2:
+            return
+        (began_s, first), (ended_s, last) = self._samples[0], self._samples[-1]
+        for flow, now in last.items():
+            grown = now.since(first.get(flow, Counts()))
+            if requests := sum(grown.by_class.values()):
+                yield RouteTraffic(
+                    service=flow[0],
+                    route=flow[1],
+                    caller=flow[2],
+                    requests_per_second=requests / (ended_s - began_s),
+                    errors_per_second=grown.by_class.get("5xx", 0) / (ended_s - began_s),
+                    within_ms=grown.within_ms,
+                )
+
+
+def failing_text(routes: list[str]) -> str:
+    return f"{FAILING_SHARE:.0%} or more of the requests to {names_text(routes, 'routes')} end with 5xx"
+
+
+def _read_totals(envoy: Envoy) -> Totals:
+    counts = read_counts(envoy)
+    read_sums(envoy, counts)
+    return counts, read_answers(envoy)

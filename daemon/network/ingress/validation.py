@@ -1,0 +1,212 @@
+"""Refuses what hosts could not apply, before it is stored. It runs their planners, and shows Envoy the result."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import subprocess
+from collections.abc import Callable, Mapping
+from copy import deepcopy
+from functools import cache
+from weakref import WeakValueDictionary
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.orchestration.services.secrets import newest_of
+from daemon.network.ingress.accepted_routes import AcceptedRoutes, digests_of
+from daemon.network.ingress.auth import check_auth
+from daemon.network.ingress.certificates.user_provided import certificate_warnings
+from daemon.network.ingress.sample_host import sample_proxy, sample_services
+from daemon.node.config.settings import proxy_settings
+from daemon.node.errors import Kind, Refused, about
+from daemon.node.identity.file_sealing import content_of
+from daemon.state.tenants import isolated_tenant
+from daemon.workloads.commands.network_checks import check_network, has_rules
+from daemon.workloads.deploy.checks import check_app
+from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.table import MESH_LABEL
+from net.proxy.validation import refusal
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, Mesh, Route, RouteTls
+from proto.process import clock
+from proto.process.fault_boundary import describe
+from raft.store import Store
+from raft.view import whole
+from spec.app import DEFAULT_TENANT
+from spec.http.auth import KEY_SET_BYTES_MAX
+from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
+from spec.http.service import hosts_of, route_name, route_path
+from spec.problems import At, Findings, Problem
+from spec.words import bytes_text
+
+logger = logging.getLogger(__name__)
+
+AT_ONCE_MAX = 2
+TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
+Contents = Mapping[tuple[int, str], bytes]  # by kind and name
+_room = trio.CapacityLimiter(AT_ONCE_MAX)
+_accepted = AcceptedRoutes()
+_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
+
+
+def turn_of(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
+    """Held from a validation to its commit. Two changes that are valid alone may not be valid together, and one tenant
+    must not occupy every validator."""
+    if isolated_tenant(store, tenant) is None:
+        return contextlib.nullcontext()
+    return _turns.setdefault(tenant, trio.Lock())
+
+
+async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str] | None:
+    """Warnings; None where there is nothing to validate. Otherwise it has passed `check_app` too. Raises Refused."""
+    specs = app.services.values()
+    serves_http = any(spec.HasField("http") for spec in specs)
+    if not serves_http and not any(map(has_rules, specs)):
+        return None
+    check_app(app)
+    if any(spec.HasField("policy") for spec in specs):  # it may have thousands of peers
+        await trio.to_thread.run_sync(check_network, app, limiter=_room)
+    elif any(map(has_rules, specs)):
+        check_network(app)
+    if not serves_http:
+        return []
+    given: Contents = {(file.kind, file.name): file.content for file in app.files}
+    used, contents = await _validate(context, app.tenant or DEFAULT_TENANT, app.name, app.services, given)
+    return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
+
+
+async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
+    """A new version of a secret or config, in the routes that use it. Returns warnings. Raises Refused."""
+    warnings: list[str] = []
+    table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
+    users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
+    for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
+        specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not each.removing}
+        used, contents = await _validate(context, tenant, app, specs, {key: content})
+        changed = (tls for tls in used if key in ((each.kind, each.name) for each in (tls.certificate, tls.key)))
+        warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
+    return list(dict.fromkeys(warnings))
+
+
+async def _validate(
+    context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], given: Contents
+) -> tuple[list[RouteTls], dict[str, bytes]]:
+    """Returns the certificates that routes bring, and the content of all files by id."""
+    identity, contents, https = context.identity, {}, {name: spec.http for name, spec in specs.items()}
+    if isolated_tenant(context.store, tenant) is not None:
+        with about(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
+            check_size(context.store, tenant, app, https, given)
+    services = sample_services(tenant, app, specs)
+    deployed = context.store.table(objects.Service).by("app", (tenant, app))
+    used = {(file.kind, file.name) for each in deployed for file in all_files(each.spec)}
+    for file in (file for each in services for file in proxy_files(each.http)):
+        key = file.kind, file.name
+        usable = key in used or newest_of(context.store, tenant, *key)  # the commit refuses any other
+        if key in given:
+            contents[file.file_id] = given[key]
+        elif usable and (stored := newest_of(whole(context.store), tenant, *key)):  # a view may hide its content
+            contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
+    check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
+    own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
+    try:
+        problem = await trio.to_thread.run_sync(
+            first_problem, services, contents, proxy_settings(context.config), limiter=_room
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
+    if problem:
+        with about(problem.path):
+            raise Refused(problem.message)
+    return own, contents
+
+
+def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
+    """Every host's proxy holds a route, with its files, once for each host name. Raises Refused (EXHAUSTED)."""
+    store = whole(store)
+
+    @cache
+    def file_bytes(kind: objects.FileKind.ValueType, name: str) -> int:
+        if (kind, name) in given:
+            return len(given[kind, name])
+        return (newest_of(store, tenant, kind, name) or objects.TaskFile()).size_bytes
+
+    services = (each for each in store.table(objects.Service) if each.meta.tenant == tenant and not each.removing)
+    every = [*https.values(), *(each.spec.http for each in services if each.app != app)]
+    size_bytes = sum(_route_bytes(route, file_bytes) for http in every for route in http.routes)
+    if size_bytes > TENANT_BYTES_MAX:
+        raise Refused(
+            f"the routes of tenant {tenant} would take {bytes_text(size_bytes)} in the proxy, and the limit is "
+            f"{bytes_text(TENANT_BYTES_MAX)}; use fewer or smaller pages, or fewer host names",
+            Kind.EXHAUSTED,
+        )
+
+
+def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
+    own = Route()
+    own.CopyFrom(route)
+    own.ClearField("hosts")
+    files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
+    fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
+    return (own.ByteSize() + fetched + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
+
+
+def first_problem(
+    services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings
+) -> Problem | None:
+    """Its message names app, service and route. Changes `services`. Blocking."""
+    routes: list[tuple[objects.Frontend, Route]] = []
+    paths = {
+        (service.service, route_name(route, index)): route_path(service.service, index)
+        for service in services
+        for index, route in enumerate(service.http.routes)
+    }
+    for service in services:
+        if service.http.port:  # this route shows what is wrong with the service's own settings, and stands for its mesh
+            service.http.routes.add(name=MESH_LABEL)
+        for index, route in enumerate(service.http.routes):
+            routes.append((service, Route(name=route_name(route, index))))
+            routes[-1][1].MergeFrom(route)
+        service.http.ClearField("routes")
+    digests = digests_of(routes, services, contents, settings)
+    routes = [each for each, digest in zip(routes, digests, strict=True) if digest not in _accepted]
+    whole_services = {each.service: deepcopy(each) for each in services}
+
+    def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
+        findings = Findings()
+        for service in services:
+            service.http.ClearField("routes")
+            service.ClearField("export")
+            if service.http.HasField("mesh"):
+                service.http.mesh.CopyFrom(Mesh(restricted=True))
+            check_authorities(service.http, lambda file: contents.get(file.file_id), At(findings))
+        for service, route in chosen:
+            if route.name == MESH_LABEL:
+                service.export.CopyFrom((whole_service := whole_services[service.service]).export)
+                if whole_service.http.HasField("mesh"):
+                    service.http.mesh.CopyFrom(whole_service.http.mesh)
+            service.http.routes.append(route)
+            check_contents(route, lambda file: contents.get(file.file_id), At(findings))
+        return str(findings.problems[0]) if findings.problems else _refusal(sample_proxy(services, contents), settings)
+
+    if not routes or not (found := problem(routes)):
+        _accepted.add(digests)
+        return None
+    while len(routes) > 1:
+        half = routes[: len(routes) // 2]
+        routes = half if problem(half) else routes[len(half) :]
+    service, route = routes[0]
+    path = paths.get((service.service, route.name), route_path(service.service)[:-1])
+    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem(routes) or found}")
+
+
+def _refusal(desired: DesiredProxy, settings: ProxySettings) -> str:
+    """An error of the planner is a refusal too. One of Envoy's process is not."""
+    try:
+        return refusal(desired, settings)
+    except (OSError, subprocess.SubprocessError):
+        raise
+    except Exception as error:
+        logger.exception("the proxy's planner fails on a route that is being validated")
+        return f"the proxy cannot be planned with it ({describe(error)})"

@@ -1,0 +1,140 @@
+"""What `fairway net policy test A B PORT` answers: the ends by the words for them, and the verdict. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from dataclasses import replace
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.network_values import frontend_value, network_value
+from daemon.node.host.policies import policy_value
+from daemon.state import lookup
+from daemon.state.endpoints import frontend_of
+from daemon.state.tenants import isolated_tenants
+from net.addresses import ipv4_of
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, within
+from net.model import Frontend
+from net.policy import PROTOCOLS
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules.addresses import parse_address
+from raft.store import Store
+from raft.view import whole
+
+_PORTLESS = ("icmp",)
+_HIDDEN = "(hidden)"
+
+
+def answer_test(store: Store, request: control.TestPolicyRequest) -> control.TestPolicyReply:
+    """Raises Refused where an end, the protocol or the port makes no sense."""
+    protocol = request.protocol or "tcp"
+    if protocol not in (*PROTOCOLS, *_PORTLESS):
+        raise Refused(f"{protocol!r} is no protocol to test: use {', '.join((*PROTOCOLS, *_PORTLESS))}")
+    if request.port > 65_535 or (not request.port and protocol in PROTOCOLS):
+        raise Refused(f"give a port of {request.target}, 1 to 65535, or --icmp")
+    source, target = party_of(store, request.source), party_of(store, request.target)
+    if target.kind == HOST or (source.kind == OUTSIDE and target.kind == OUTSIDE):
+        raise Refused(f"policies say nothing of the way from {source.label} to {target.label}: name a service or task")
+    if source == target and source.kind == TASK and request.source == request.target and "." not in request.source:
+        target = replace(target, address="another task of it")
+    connection = Connection(source, target, protocol, request.port, request.ipv6)
+    found = judge(store, _by_published_port(connection, request.published))
+    reply = control.TestPolicyReply(allowed=found.allowed, rule=found.rule)
+    for step in found.steps:
+        reply.steps.add(what=step.direction, allowed=step.allowed, rule=step.rule, would=step.would)
+    return reply
+
+
+def judge(store: Store, connection: Connection) -> Verdict:
+    """By all policies, networks and trusted ranges, without naming what `store` hides."""
+    networks = {key: network_value(network) for key, network in networks_of(store).items()}
+    trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
+    values = (policy_value(policy) for policy in whole(store).table(objects.Policy))
+    shown = store.table(objects.Policy)
+    policies = (each if each.policy_id in shown else replace(each, name=_HIDDEN) for each in values)
+    return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
+
+
+def networks_of(store: Store) -> dict[str, objects.Network]:
+    """All of them, by id. Those that `store` hides have no names."""
+    found = {network.meta.id: network for network in whole(store).table(objects.Network)}
+    for key in [key for key in found if key not in store.table(objects.Network)]:
+        found[key] = deepcopy(found[key])
+        found[key].app = found[key].meta.name = _HIDDEN
+    return found
+
+
+def hidden_address(address: str) -> Refused:
+    """The same whether or not somebody has it."""
+    return Refused(f"none of your services or tasks has the address {address}; check --tenant", Kind.NOT_FOUND)
+
+
+def _by_published_port(connection: Connection, asked: bool) -> Connection:
+    """From outside there is no other way, and there the port may be said as it is published."""
+    service = connection.target.service
+    if service is None or not (asked or connection.source.kind == OUTSIDE):
+        return connection
+    published = [port for port in service.ports if port.published and port.protocol == connection.protocol]
+    found = next((port for port in published if connection.port in (port.target, port.published)), None)
+    if found is not None:
+        return replace(connection, port=found.target, published=True)
+    if asked:
+        raise Refused(f"{connection.target.label} publishes no port for {connection.protocol}/{connection.port}")
+    return connection
+
+
+def party_of(store: Store, text: str) -> Party:
+    """An address, a host, a task or a service, whether or not tasks of it run. Raises Refused."""
+    try:
+        address = str(parse_address(text))
+    except ValueError:
+        pass
+    else:
+        return _by_address(store, address)
+    for node in store.table(objects.Node):
+        if text == node.meta.name:
+            return Party(HOST, node.address, f"host {text}")
+    name = text.rpartition("/")[2]
+    if "." in name or len(name) == 26:
+        tasks = [task for task in lookup.find_tasks(store, text) if task.address]
+        if tasks:
+            return party_of_task(store, tasks[-1])
+    return party_of_service(store, lookup.find_service(store, text))
+
+
+def party_of_task(store: Store, task: objects.Task) -> Party:
+    service = _frontend(store, store.get(objects.Service, task.service_id))
+    return Party(TASK, task.address, f"{task.app}/{task.meta.name}", service, tuple(task.networks))
+
+
+def party_of_service(store: Store, service: objects.Service) -> Party:
+    found = _frontend(store, service)
+    label = f"{service.app}/{service.meta.name}"
+    if found is None:
+        raise Refused(f"{label} has no network, or is being removed", Kind.NOT_POSSIBLE)
+    return Party(TASK, f"a task of {service.meta.id}", label, found, found.networks)
+
+
+def _by_address(store: Store, address: str) -> Party:
+    ours = address
+    for cluster in store.table(objects.Cluster):
+        if ":" in address:
+            ours = ipv4_of(cluster.network.ipv6_prefix, address) or address
+    tasks = store.table(objects.Task).by("address", ours)
+    for task in tasks:
+        return party_of_task(store, task)
+    for service in store.table(objects.Service):
+        if service.vip and service.vip == ours:
+            return party_of_service(store, service)
+    for node in store.table(objects.Node):
+        if ours in (node.address, node.network.tunnel_address):
+            return Party(HOST, node.address, f"host {node.meta.name}")
+    for cluster in store.table(objects.Cluster) if store is not whole(store) else ():
+        if within(ours, cluster.network.host_pool) or within(ours, cluster.network.vip_pool):
+            raise hidden_address(address)
+    return Party(OUTSIDE, address, address)
+
+
+def _frontend(store: Store, service: objects.Service | None) -> Frontend | None:
+    found = frontend_of(whole(store), service) if service is not None else None
+    return frontend_value(found) if found is not None else None

@@ -1,0 +1,237 @@
+"""The leader's exchange of reports with each peer: both the calls that it makes and those that it answers.
+
+Either direction carries both reports. So a peer that was restored or has moved is found again as soon as it calls.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+import grpc
+import trio
+
+from daemon.access.revocations import revocation_key
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.network.regions import pairing
+from daemon.network.regions.credentials import key_for, seal_tickets, tickets_of
+from daemon.network.regions.links import Link, Links, failure_of
+from daemon.network.regions.own_report import own_report
+from daemon.network.regions.peer_report import digest_of
+from daemon.network.regions.plan import SAMPLES_MAX, after_answer, after_failure
+from daemon.node.errors import Kind, Refused
+from proto.accounts_pb2 import Account
+from proto.control_pb2_grpc import ControlStub
+from proto.process import beat, clock
+from proto.process.grpc_trio import call
+from proto.regions_api_pb2 import ExchangeReportsReply, ExchangeReportsRequest
+from proto.regions_pb2 import Region, RegionReport, RegionTickets
+from proto.rules.metadata import NOT_PAIRED
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+EVERY_S = 2.0
+REFUSED_EVERY_S = 300.0  # each try is a record in the other's audit log
+CALL_S_MAX = 3.0
+REPORTS_APART_S_MIN = 1.0  # that a peer brings; each is a write
+PROBLEMS_APART_S_MIN = 60.0  # between writes of another reason for the same silence
+
+
+@dataclass
+class _Peer:
+    """What the leader keeps only in memory."""
+
+    heard_s: float | None = None
+    failing_since_s: float | None = None
+    report_taken_s: float = -math.inf
+    problem_written_s: float = -math.inf
+    its_known_sha256: bytes = b""
+    samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
+    own: tuple[int, RegionReport] | None = None  # with the revision that it was made at
+
+
+class Exchange:
+    """`fillers` add to this region's report what is not in the store."""
+
+    def __init__(self, voter: VoterContext, links: Links) -> None:
+        self.links = links
+        self.fillers: list[Callable[[RegionReport], None]] = []
+        self._voter = voter
+        self._peers: dict[str, _Peer] = {}
+        self._seal = partial(seal_tickets, voter.identity)
+
+    def heard_s(self, region_id: str) -> float | None:
+        """When this leader last had an answer, by trio's clock."""
+        return peer.heard_s if (peer := self._peers.get(region_id)) is not None else None
+
+    def loop(self) -> Loop:
+        return Loop("regions", 600, self._keep_exchanging, wakes=changes_to("regions"))
+
+    async def answer(self, account_id: str, request: ExchangeReportsRequest) -> ExchangeReportsReply:
+        """Raises Refused."""
+        voter = self._voter
+        region = voter.store.table(Region).unique("account", account_id)
+        if region is None:
+            region = await self._pair(account_id, request)
+        peer = self._peers.setdefault(region.meta.id, _Peer())
+        is_news = request.HasField("report") and request.report_sha256 != region.report_sha256
+        is_due = trio.current_time() >= peer.report_taken_s + REPORTS_APART_S_MIN
+        if is_news and is_due and region.state != Region.STATE_REFUSING:
+            peer.report_taken_s = trio.current_time()
+            region = await self._change(region, lambda newest, _now: pairing.with_report(newest, request))
+        report, digest = self._report(region, peer)
+        return ExchangeReportsReply(
+            report=report if digest != request.known_sha256 else None,
+            report_sha256=digest,
+            known_sha256=region.report_sha256,
+        )
+
+    async def _pair(self, account_id: str, request: ExchangeReportsRequest) -> Region:
+        key_pem = key_for(self._voter.identity, request.offered)
+
+        def plan(store: Store, now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
+            account = store.get(Account, account_id)
+            if account is None or store.table(Region).unique("account", account_id) is not None:
+                return TransactionBuilder(), None
+            try:
+                return pairing.plan_pair(store, account, request, key_pem, self._seal, now_unix_ms), None
+            except Refused as refused:
+                raise Refused(refused.message, Kind.NOT_POSSIBLE, NOT_PAIRED) from None
+
+        await self._voter.leading().writer.commit(plan, f"account/{account_id}")
+        if (region := self._voter.store.table(Region).unique("account", account_id)) is None:
+            raise Refused("the invitation was withdrawn", Kind.NOT_POSSIBLE, NOT_PAIRED)
+        logger.info("paired with region %s", region.meta.name)
+        return region
+
+    def _report(self, region: Region, peer: _Peer) -> tuple[RegionReport, bytes]:
+        store = self._voter.store
+        if peer.own is None or peer.own[0] != store.revision:
+            peer.own = store.revision, own_report(store, region.meta.name)
+        report = RegionReport()
+        report.CopyFrom(peer.own[1])
+        for fill in self.fillers:
+            fill(report)
+        return report, digest_of(report)
+
+    async def _keep_exchanging(self) -> None:
+        """Until there are no peers. Each has a task of its own, so that a silent one delays no other."""
+        store, matters = self._voter.store, changes_to("regions", "accounts")
+        running: dict[str, trio.CancelScope] = {}
+        try:
+            async with store.watch() as batches, trio.open_nursery() as nursery:
+                while True:
+                    if pairing.revoked_regions(store):
+                        await self._voter.leading().writer.carry_out(self._plan_removals)
+                    stored = {each.meta.id for each in store.table(Region)}
+                    for gone in sorted(running.keys() - stored):
+                        running.pop(gone).cancel()
+                        self._peers.pop(gone, None)
+                    for new in sorted(stored - running.keys()):
+                        running[new] = trio.CancelScope()
+                        nursery.start_soon(self._follow, new, running[new])
+                    if not running:
+                        return
+                    async for batch in batches:
+                        if batch.resync or matters(batch):
+                            break
+        finally:
+            self._peers.clear()
+
+    def _plan_removals(self, store: Store, _now_unix_ms: int) -> TransactionBuilder:
+        builder, key = TransactionBuilder(), revocation_key(store, self._voter.identity)
+        for region in pairing.revoked_regions(store):
+            builder.extend(pairing.plan_remove(store, region, key))
+        return builder
+
+    async def _follow(self, region_id: str, scope: trio.CancelScope) -> None:
+        store, peer = self._voter.store, self._peers.setdefault(region_id, _Peer())
+        with scope:
+            while (region := store.get(Region, region_id)) is not None:
+                with contextlib.suppress(Refused):  # by this cluster's writer; the next round tries again
+                    region = await self._round(region, peer)
+                await beat.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
+
+    async def _round(self, region: Region, peer: _Peer) -> Region:
+        began_s, own = trio.current_time(), tickets_of(self._voter.identity, region)
+        try:
+            reply = await self._ask(region, own, peer)
+            after_answer(region, reply, peer.samples_ms, 0)  # a report that is refused counts as no answer
+        except Refused as failure:
+            peer.failing_since_s = began_s if peer.failing_since_s is None else peer.failing_since_s
+            return await self._note_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
+        peer.heard_s, peer.failing_since_s, peer.its_known_sha256 = trio.current_time(), None, reply.known_sha256
+
+        def answered(newest: Region, now_unix_ms: int) -> Region:
+            after = after_answer(newest, reply, peer.samples_ms, now_unix_ms)
+            if own.HasField("offered"):
+                self._seal(after, RegionTickets(ticket=own.ticket, key_pem=own.key_pem))
+            return after
+
+        return await self._change(region, answered)
+
+    async def _note_failure(self, region: Region, peer: _Peer, failure: Refused, failing_s: float) -> Region:
+        after = after_failure(region, failure, failing_s, 0)
+        is_recent = trio.current_time() < peer.problem_written_s + PROBLEMS_APART_S_MIN
+        if after == region or (after.state == region.state and is_recent):
+            return region
+        peer.problem_written_s = trio.current_time()
+        return await self._change(region, lambda newest, now: after_failure(newest, failure, failing_s, now))
+
+    async def _ask(self, region: Region, own: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
+        if (link := self.links.current(region)) is not None:
+            with contextlib.suppress(Refused):
+                return await self._call(link, region, own, peer)
+        return await self._call(await self.links.checked(region, own), region, own, peer)
+
+    async def _call(self, link: Link, region: Region, own: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
+        report, digest = self._report(region, peer)
+        request = ExchangeReportsRequest(
+            report=report if digest != peer.its_known_sha256 else None,
+            report_sha256=digest,
+            known_sha256=region.report_sha256,
+        )
+        if own.HasField("offered"):
+            request.offered.CopyFrom(own.offered)
+            request.callee_name = region.meta.name
+        began_s = trio.current_time()
+        try:
+            with link.in_use():
+                asked = ControlStub(link.channel).ExchangeReports(request, timeout=CALL_S_MAX)
+                reply: ExchangeReportsReply = await call(asked)
+        except grpc.aio.AioRpcError as error:
+            failure = failure_of(error)
+            if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:  # else any voter would say the same
+                self.links.give_up(link)
+            raise Refused(failure.message, Kind.DENIED) if failure.code == NOT_PAIRED else failure from error
+        except ConnectionAbortedError as error:
+            raise Refused("the connection was closed", Kind.UNAVAILABLE) from error
+        link.answered_s = trio.current_time()
+        peer.samples_ms.append((link.answered_s - began_s) * 1000)
+        return reply
+
+    async def _change(self, region: Region, changed: Callable[[Region, int], Region]) -> Region:
+        """Writes nothing where nothing changes."""
+        store, region_id = self._voter.store, region.meta.id
+
+        def plan(newest: Store, now_unix_ms: int) -> TransactionBuilder:
+            before = newest.get(Region, region_id)
+            if before is None or (after := changed(before, now_unix_ms)) == before:
+                return TransactionBuilder()
+            return TransactionBuilder().update(after)
+
+        if len(plan(store, clock.unix_ms())):
+            await self._voter.leading().writer.carry_out(plan)
+        now = store.get(Region, region_id) or region
+        if now.state != region.state:
+            word = Region.State.Name(now.state).removeprefix("STATE_").lower()
+            logger.info("region %s is %s%s", now.meta.name, word, f": {now.problem}" * bool(now.problem))
+        return now

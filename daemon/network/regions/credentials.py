@@ -1,0 +1,35 @@
+"""This region's tickets and key for a peer, sealed under the cluster key."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.file_sealing import required_key
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import private_key_pem
+from daemon.node.identity.sealing import keys_in
+from proto.accounts_api_pb2 import Ticket
+from proto.regions_pb2 import Region, RegionTickets
+
+
+def key_for(identity: Identity, ticket: Ticket) -> bytes:
+    """In PEM. An invitation is bound to the first key that it sees. This one is derived, so that a token can be tried
+    again after a lost reply or a refused name, although nothing was stored."""
+    said = f"fairway/region-key/{ticket.account_id}".encode()
+    seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], said, hashlib.sha512)
+    curve = ec.SECP256R1()
+    return private_key_pem(ec.derive_private_key(int.from_bytes(seed) % (curve.group_order - 1) + 1, curve))
+
+
+def seal_tickets(identity: Identity, region: Region, own: RegionTickets) -> None:
+    region.sealed_tickets = own.SerializeToString()
+    seal_fields(identity, region)
+
+
+def tickets_of(identity: Identity, region: Region) -> RegionTickets:
+    """Raises Refused."""
+    return RegionTickets.FromString(opened_field(identity, region, "sealed_tickets"))

@@ -1,0 +1,138 @@
+"""Calls of the control API that cross regions: those that are passed on from here, and those that arrive."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.access.call import Call
+from daemon.network.regions.credentials import tickets_of
+from daemon.network.regions.links import Links, code_of, failure_of
+from daemon.network.regions.pairing import find_region
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.rpc.caller import BEHALF_KEY
+from daemon.node.rpc.errors import details_of
+from daemon.node.rpc.relay import relay
+from daemon.node.rpc.service import Send
+from daemon.state.rehearsal import refuse_in_rehearsal
+from proto.accounts_pb2 import Account
+from proto.regions_api_pb2 import OnBehalf
+from proto.regions_pb2 import Region
+from proto.rules.callers import Scope
+from proto.rules.metadata import CA_REPLACED, MISSING_RIGHT, REFUSAL_CODE, REFUSED_KEY, REGION_SILENT, TENANT
+from proto.rules.roles import Verb
+
+READ_S_MAX = 10.0
+CHANGE_S_MAX = 25.0
+BEHALF_BYTES_MAX = 4 << 10  # gRPC allows 8 KiB of metadata
+
+_OF_LEADERS = ("GetContext", "ExchangeReports")  # a region needs no grant for them
+_OF_OWN_CERTIFICATE = (*_OF_LEADERS, "RenewContext", "StartRotation")
+_UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+
+
+@contextlib.asynccontextmanager
+async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
+    """For `Feature.around_calls`. Reads are audited too, on both sides."""
+    store, caller = call.member.store, call.caller
+    account = store.get(Account, caller.peer.name) if caller.peer is not None and caller.has_account else None
+    if account is not None and account.kind == Account.KIND_REGION:
+        await _admit_from_peer(call, account)
+    elif caller.region and caller.region != cluster_of(store).region:
+        yield replace(call, handler=partial(_pass_on, links)), _request
+        return
+    yield None
+
+
+async def _admit_from_peer(call: Call, account: Account) -> None:
+    store, name = call.member.store, call.method.descriptor.name
+    refuse_in_rehearsal(store, "calls of other regions")
+    if call.caller.region:
+        raise Refused(
+            "a call from another region is not passed on again; name that region at its own peer", Kind.DENIED
+        )
+    if name in _OF_LEADERS:
+        return
+    if store.table(Region).unique("account", account.meta.id) is None:
+        raise Refused("this invitation is only for `fairway region join`", Kind.DENIED)
+    if not (rights := call.access.rights).grants:  # some methods are for anybody who has an account
+        raise rights.refusal(call.method.rule.verb)
+    if not call.method.rule.changes:  # changes leave a record anyway
+        await call.audit()
+
+
+async def _pass_on(links: Links, request: Any, call: Call, send: Send | None = None) -> Any:
+    method = call.method
+    if method.descriptor.name in _OF_OWN_CERTIFICATE:
+        raise Refused("this cannot be done through another region; use a context of that region", Kind.NOT_POSSIBLE)
+    try:
+        region = find_region(call.member.store, call.caller.region)
+    except Refused as refused:  # NOT_FOUND would be taken for an answer about what the request names
+        raise Refused(refused.message, Kind.NOT_POSSIBLE) from None
+    name, metadata = region.meta.name, ((BEHALF_KEY, _on_behalf(call)), (TENANT, _tenant_there(call)))
+    if region.state != Region.STATE_ANSWERING:
+        raise _silent(name, region.problem or "the pairing is not finished")
+    await call.audit()
+    timeout_s = None if method.is_stream else CHANGE_S_MAX if method.rule.changes else READ_S_MAX
+    for is_last in (False, True):
+        try:
+            link = await links.checked(region, tickets_of(call.identity, region))
+        except Refused as refused:
+            raise _silent(name, refused.message) from None
+        try:
+            with link.in_use():
+                reply = await relay(link.channel, method, request, send, metadata=metadata, timeout=timeout_s)
+        except Refused as refused:
+            raise _silent(name, refused.message) from None
+        except grpc.aio.AioRpcError as error:
+            if code_of(error) == CA_REPLACED or (error.code() in _UNANSWERED and not code_of(error)):
+                links.give_up(link)
+            if code_of(error) == CA_REPLACED and not is_last and not method.descriptor.client_streaming:
+                continue  # it was refused before it began
+            raise _answer_of(name, error, method.rule.changes) from None
+        link.answered_s = trio.current_time()
+        return reply
+    raise AssertionError("the last try returns or raises")
+
+
+def _on_behalf(call: Call) -> str:
+    access = call.access
+    behalf = OnBehalf(actor=access.rights.actor, grants=access.rights.grants)
+    if behalf.ByteSize() > BEHALF_BYTES_MAX and access.confined:
+        behalf = OnBehalf(
+            actor=behalf.actor, grants=[each for each in behalf.grants if each.tenant in ("", call.tenant)]
+        )
+    if behalf.ByteSize() > BEHALF_BYTES_MAX:
+        raise Refused(f"{behalf.actor} has too many grants to pass on; name one tenant with --tenant", Kind.EXHAUSTED)
+    return base64.b64encode(behalf.SerializeToString()).decode()
+
+
+def _tenant_there(call: Call) -> str:
+    """Left to itself, the peer would choose by the grants that remain there, and might deploy to another tenant."""
+    rule = call.method.rule
+    is_fixed = rule.scope is Scope.TENANT and (call.access.confined or rule.verb not in (Verb.VIEW, Verb.ADMIN))
+    return call.tenant if is_fixed else call.caller.tenant
+
+
+def _silent(name: str, why: str) -> Refused:
+    """Not UNAVAILABLE, which would have the call repeated at this region's other voters."""
+    return Refused(f"region {name} does not answer: {why}", Kind.NOT_POSSIBLE, REGION_SILENT)
+
+
+def _answer_of(name: str, error: grpc.aio.AioRpcError, changes: bool) -> Exception:
+    """What is about this region's credential must not look as if it were about the caller's."""
+    failure = failure_of(error)
+    if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:
+        unknown = "; whether this was done is not known" * (changes and not failure.code)
+        return _silent(name, failure.message + unknown)
+    trailing = [(key, value) for key, value in error.trailing_metadata() or () if key in (REFUSAL_CODE, REFUSED_KEY)]
+    details = details_of(f"in region {name}: {error.details()}") if failure.code == MISSING_RIGHT else error.details()
+    return grpc.aio.AioRpcError(error.code(), grpc.aio.Metadata(), grpc.aio.Metadata(*trailing), details)

@@ -1,0 +1,255 @@
+"""A voter's connections to the API of other regions.
+
+A peer's join port proves its present CAs and trades this region's ticket for a certificate, as for any account. The
+certificate stays in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import grpc
+import trio
+from cryptography import x509
+
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import keys
+from daemon.node.identity.certificates import certificate_pem, load_certificate, validity_unix_ms
+from daemon.node.join_port.client import ask
+from daemon.state.rehearsal import is_rehearsal
+from proto.accounts_api_pb2 import AccountProof, ExchangeRequest, VoterAddress
+from proto.contexts_pb2 import GetContextReply, GetContextRequest
+from proto.control_pb2_grpc import ControlStub
+from proto.formats import tickets
+from proto.formats.authorities import bundle_of, fingerprints, issuer_among
+from proto.host_pb2 import JoinGreeting, JoinRequest
+from proto.process import beat, clock
+from proto.process.grpc_trio import call
+from proto.process.sockets import Sockets
+from proto.regions_pb2 import Region, RegionTickets
+from proto.rules.addresses import place_text
+from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
+from spec.rehearsal import HELD_BACK
+
+CONNECT_S_MAX = 4.0  # to any voter; it takes about eight round trips
+STAGGER_S = 0.25  # between the tries of two addresses
+PROBE_S_MAX = 2.0
+UNCHECKED_S_MAX = 3.0  # after which a connection is probed before it is given a call
+IDLE_S_MAX = 60.0
+SWEEP_S = 1.0
+PROBLEM_CHARACTERS_MAX = 500
+
+
+@dataclass(eq=False)
+class Link:
+    """A channel to one voter of a peer."""
+
+    region_id: str
+    channel: grpc.aio.Channel
+    address: VoterAddress
+    ca_pem: bytes
+    answered_s: float
+    calls: int = 0
+
+    @contextlib.contextmanager
+    def in_use(self) -> Iterator[None]:
+        self.calls += 1
+        try:
+            yield
+        finally:
+            self.calls -= 1
+
+
+class Links:
+    """All methods raise Refused: DENIED where the peer does not take this region's ticket, else UNAVAILABLE."""
+
+    def __init__(self, voter: VoterContext, sockets: Sockets) -> None:
+        self._voter, self._sockets = voter, sockets
+        self._current: dict[str, Link] = {}  # by the region's id, as are the next two
+        self._connecting: dict[str, trio.Lock] = {}
+        self._failed: dict[str, VoterAddress] = {}
+        self._certificates: dict[str, x509.Certificate] = {}  # by the id of the account there
+        self._open: list[Link] = []
+        self._opened = trio.Event()
+
+    def current(self, region: Region) -> Link | None:
+        link = self._current.get(region.meta.id)
+        is_outdated = link is not None and not set(_cas(region)) <= set(fingerprints(link.ca_pem))
+        return None if is_outdated else link
+
+    async def checked(self, region: Region, own: RegionTickets) -> Link:
+        """One that has just answered."""
+        with trio.move_on_after(PROBE_S_MAX + CONNECT_S_MAX + STAGGER_S):
+            async with self._connecting.setdefault(region.meta.id, trio.Lock()):
+                link = self.current(region)
+                if link is not None and trio.current_time() > link.answered_s + UNCHECKED_S_MAX:
+                    try:
+                        with link.in_use():
+                            await _probe(link, PROBE_S_MAX)
+                    except Refused:
+                        self.give_up(link)
+                        link = None
+                self._current[region.meta.id] = link = link or await self.connect(region, own)
+                return link
+        raise Refused("no answer", Kind.UNAVAILABLE)
+
+    def give_up(self, link: Link) -> None:
+        """Its calls go on. The next connection tries its voter last."""
+        self._failed[link.region_id] = link.address
+        if self._current.get(link.region_id) is link:
+            del self._current[link.region_id]
+
+    async def connect(self, region: Region, own: RegionTickets) -> Link:
+        """To the first voter that answers and has a leader."""
+        if is_rehearsal(self._voter.store):  # the peer would take it for the original, which has moved
+            raise Refused(HELD_BACK, Kind.UNAVAILABLE)
+        listed = {_place(each): each for each in (*region.fixed_addresses, *region.report.voters)}
+        addresses = sorted(listed.values(), key=lambda each: each == self._failed.get(region.meta.id))
+        found: list[Link] = []
+        problems = {place: Refused("no answer", Kind.UNAVAILABLE) for place in listed}
+
+        async def attempt(address: VoterAddress, failed: trio.Event) -> None:
+            try:
+                found.append(await self._open_link(region, own, address))
+                nursery.cancel_scope.cancel()
+            except Refused as refused:
+                problems[_place(address)] = refused
+                failed.set()
+
+        with trio.move_on_after(CONNECT_S_MAX):
+            async with trio.open_nursery() as nursery:
+                for address in addresses:
+                    nursery.start_soon(attempt, address, failed := trio.Event())
+                    with trio.move_on_after(STAGGER_S):
+                        await failed.wait()
+        if found:
+            return found[0]
+        if denied := next((each for each in problems.values() if each.kind is Kind.DENIED), None):
+            raise denied
+        text = "; ".join(f"{place}: {each.message}" for place, each in problems.items())
+        raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
+
+    async def run(self) -> None:
+        """Closes the channels that are not needed, and those to a region that was removed even if they have calls."""
+        try:
+            while True:
+                if not self._open:
+                    self._opened = trio.Event()
+                    await self._opened.wait()
+                await beat.sleep(SWEEP_S)
+                for link in list(filter(self._is_over, self._open)):
+                    await self._close(link)
+        finally:
+            with trio.CancelScope(shield=True):
+                for link in list(self._open):
+                    await self._close(link)
+
+    def _is_over(self, link: Link) -> bool:
+        if link.region_id and link.region_id not in self._voter.store.table(Region):
+            return True
+        idle_s_max = IDLE_S_MAX if self._current.get(link.region_id) is link else SWEEP_S
+        return not link.calls and trio.current_time() > link.answered_s + idle_s_max
+
+    async def _close(self, link: Link) -> None:
+        self._open.remove(link)
+        if self._current.get(link.region_id) is link:
+            del self._current[link.region_id]
+        await call(link.channel.close(None))
+
+    async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
+        ca_pem, own_pem = await self._certified(region, own, address)
+        place = place_text(address.host, address.api_port)
+        channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
+        link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
+        self._open.append(link)
+        self._opened.set()
+        with link.in_use():
+            await _probe(link, CONNECT_S_MAX)
+        return link
+
+    async def _certified(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
+        """The peer's CAs, and a certificate from the newest of them."""
+        ticket, request_pem = own.ticket, keys.certificate_request_pem(keys.load_private_key(own.key_pem))
+        masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
+        proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
+        request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))
+        held = self._certificates.get(ticket.account_id)
+
+        def is_due(greeting: JoinGreeting) -> bool:
+            if held is None or issuer_among(held, x509.load_pem_x509_certificates(bundle_of(greeting))[-1:]) is None:
+                return True
+            begins_unix_ms, ends_unix_ms = validity_unix_ms(held)
+            return not begins_unix_ms <= clock.unix_ms() < (begins_unix_ms + ends_unix_ms) // 2
+
+        try:
+            place = address.host, address.join_port
+            reply, greeting = await ask(*place, _cas(region), request, clock.unix_ms(), self._sockets, is_due)
+        except Refused as refused:
+            raise Refused(_at_join_port(refused), Kind.UNAVAILABLE) from refused
+        except UnicodeError:
+            raise Refused("that is not a valid host name", Kind.UNAVAILABLE) from None
+        answer = reply.exchange
+        if answer.error:
+            is_final = answer.code in (REVOKED, EXPIRED, Kind.DENIED.value)
+            raise Refused(printable(answer.error), Kind.DENIED if is_final else Kind.UNAVAILABLE, answer.code[:32])
+        if held is None or reply.HasField("exchange"):
+            try:
+                held = self._certificates[ticket.account_id] = load_certificate(answer.credential.certificate_pem)
+            except ValueError:
+                raise Refused("its join port gave no certificate", Kind.UNAVAILABLE) from None
+        return bundle_of(greeting), certificate_pem(held)
+
+
+def code_of(error: grpc.aio.AioRpcError) -> str:
+    """Empty unless a daemon refused the call."""
+    return next((str(value) for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")
+
+
+def failure_of(error: grpc.aio.AioRpcError) -> Refused:
+    """Of a call that a region makes for itself. gRPC's own words change from try to try, and are left out."""
+    if code := code_of(error):
+        kind = Kind.DENIED if code in (REVOKED, EXPIRED) else Kind.UNAVAILABLE
+        return Refused(printable(error.details() or code), kind, code[:32])
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+        return Refused("it runs a version of Fairway without regions", Kind.UNAVAILABLE)
+    return Refused("its API port does not answer", Kind.UNAVAILABLE)
+
+
+def printable(text: str) -> str:
+    return "".join(each if each.isprintable() else " " for each in text[:PROBLEM_CHARACTERS_MAX])
+
+
+async def _probe(link: Link, seconds_max: float) -> None:
+    asked = ControlStub(link.channel).GetContext(GetContextRequest(), timeout=seconds_max)
+    try:
+        reply: GetContextReply = await call(asked)
+    except grpc.aio.AioRpcError as error:
+        raise failure_of(error) from error
+    except ConnectionAbortedError as error:
+        raise Refused("the connection was closed", Kind.UNAVAILABLE) from error
+    finally:
+        asked.cancel()
+    if not reply.has_leader:
+        raise Refused("it has no leader", Kind.UNAVAILABLE)
+    link.answered_s = trio.current_time()
+
+
+def _cas(region: Region) -> list[bytes]:
+    return fingerprints(region.report.ca_pem) if region.report.ca_pem else [region.invited_ca_sha256]
+
+
+def _place(address: VoterAddress) -> str:
+    return place_text(address.host, address.join_port)
+
+
+def _at_join_port(refused: Refused) -> str:
+    """The messages of `ask` are for a host that joins."""
+    if isinstance(cause := refused.__cause__, OSError):
+        return (cause.strerror or "it cannot be reached").lower()
+    if refused.kind is Kind.DENIED:
+        return f"it is not a host of that region ({cause or 'its CA is another'})"
+    return "it does not answer as a join port"

@@ -1,0 +1,73 @@
+"""What this region tells its peers. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.identity.authority import cluster_of
+from daemon.node.known_peers import has_voter_role
+from daemon.state.exports import catalogue_for
+from daemon.state.routes import serves_ingress
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import VoterAddress
+from proto.alerts_pb2 import Alert
+from proto.cluster_address_pb2 import ClusterAddress, SharedName
+from proto.formats import tickets
+from proto.formats.authorities import bundle_of
+from proto.regions_pb2 import Region, RegionHealth, RegionReport
+from proto.rules.paths import address_from, is_stretched
+from proto.rules.regions import GATEWAYS_MAX, INGRESS_ADDRESSES_MAX
+from raft.store import Store
+
+
+def own_report(store: Store, peer_name: str) -> RegionReport:
+    """Each change of it is a write in that peer."""
+    cluster, ingress = cluster_of(store), _ingress_addresses(store)
+    peer = store.table(Region).unique("name", peer_name)
+    return RegionReport(
+        name=cluster.region,
+        cluster_id=cluster.meta.id,
+        ca_pem=bundle_of(cluster),
+        voters=public_voters(store),
+        gateway_addresses=ingress[:GATEWAYS_MAX],
+        ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
+        exports=catalogue_for(store, peer_name),
+        names=_shared_names(store),
+        unheard=peer is not None and peer.state == Region.STATE_SILENT,
+        health=_health(store),
+    )
+
+
+def public_voters(store: Store) -> list[VoterAddress]:
+    """As seen from outside the cluster; first those that have a vote."""
+    stretched = is_stretched(cluster_of(store))
+    nodes = sorted(store.table(objects.Node).where(has_voter_role), key=lambda node: (not node.voter, node.meta.name))
+    found = [
+        VoterAddress(host=address, api_port=node.api_port, join_port=node.join_port)
+        for node in nodes
+        if node.join_port and (address := address_from(None, node, stretched))
+    ]
+    return found[: tickets.ADDRESSES_MAX]
+
+
+def _health(store: Store) -> RegionHealth:
+    nodes = store.table(objects.Node)
+    return RegionHealth(
+        nodes=len(nodes),
+        nodes_ready=sum(node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) for node in nodes),
+        alerts_firing=sum(each.state == Alert.STATE_FIRING and not each.silenced_by for each in store.table(Alert)),
+    )
+
+
+def _shared_names(store: Store) -> list[SharedName]:
+    kept = (each for each in store.table(ClusterAddress) if each.all_regions and each.HasField("status"))
+    found = (SharedName(dns_name=each.dns_name, addresses=each.status.addresses) for each in kept)
+    return sorted(found, key=lambda each: each.dns_name)
+
+
+def _ingress_addresses(store: Store) -> list[str]:
+    stretched = is_stretched(cluster_of(store))
+    nodes = store.table(objects.Node).where(_is_healthy_ingress)
+    return sorted({address_from(None, node, stretched) for node in nodes} - {""})
+
+
+def _is_healthy_ingress(node: objects.Node) -> bool:
+    return serves_ingress(node) and node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)

@@ -1,0 +1,248 @@
+"""Plans invitations, both sides of a pairing, and its end. Pure.
+
+Each region has an account in the other. A token is the invitation to the first one, and the joining region offers an
+invitation to the second in its first exchange.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+
+from daemon.access.accounts import HOUR_MS, VALID_MS_MAX, check_grant, check_room, cluster_ticket, new_account
+from daemon.access.privileged_services import strictness_warnings
+from daemon.access.revocations import add_revocation
+from daemon.network.regions.own_report import public_voters
+from daemon.network.regions.peer_report import SHA256_BYTES, accepted, usable_addresses
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.ids import is_id, new_id
+from daemon.state.level import require_level
+from daemon.state.lookup import did_you_mean
+from daemon.state.rehearsal import refuse_in_rehearsal
+from daemon.state.tenants import as_delegated
+from proto import regions_api_pb2 as api
+from proto.accounts_api_pb2 import Ticket, VoterAddress
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
+from proto.formats import tickets
+from proto.objects_pb2 import Meta
+from proto.regions_pb2 import Region, RegionTickets
+from proto.rules.regions import PEERS_MAX, account_name, region_name_problem
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+INVITATION_VALID_MS_DEFAULT = 24 * HOUR_MS
+INVITATION_VALID_MS_MAX = 30 * 24 * HOUR_MS
+
+Seal = Callable[[Region, RegionTickets], None]  # puts them into the region
+
+
+def find_region(store: Store, name: str) -> Region:
+    if (region := store.table(Region).unique("name", name)) is not None:
+        return region
+    if name and name == cluster_of(store).region:
+        raise Refused(f"{name} is this region itself", Kind.NOT_POSSIBLE)
+    near = did_you_mean(name[:64], (each.meta.name for each in store.table(Region)))
+    raise Refused(f"there is no region {name[:64]!r}{near}; `fairway region ls` lists them", Kind.NOT_FOUND)
+
+
+def plan_invite(
+    store: Store, request: api.InviteRegionRequest, actor: str, now_unix_ms: int
+) -> tuple[api.InviteRegionReply, TransactionBuilder]:
+    if not 0 <= request.valid_ms <= INVITATION_VALID_MS_MAX:
+        raise Refused("an invitation of a region can be valid for at most 30 days")
+    builder = TransactionBuilder()
+    name = _take_own_name(builder, store, request.terms.name)
+    expires_unix_ms = now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
+    account, ticket = _invitation(store, request.terms, name, actor, expires_unix_ms)
+    account.meta.name = account_name(f"invitation.{account.meta.id[:12]}")
+    account.expires_unix_ms = expires_unix_ms  # also if it is accepted, and the pairing then refused
+    reply = api.InviteRegionReply(
+        token=tickets.encode(tickets.REGION, ticket),
+        name=name,
+        expires_unix_ms=expires_unix_ms,
+        warnings=_warnings(store, account.grants),
+    )
+    return reply, builder.create(account)
+
+
+def read_token(text: str) -> Ticket:
+    try:
+        ticket = tickets.decode(tickets.REGION, text)
+    except ValueError as error:
+        raise Refused(str(error)) from None
+    _check_ticket(ticket)
+    return ticket
+
+
+def plan_join(
+    store: Store, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal, now_unix_ms: int
+) -> tuple[api.RegionReply, TransactionBuilder]:
+    """On the joining side, before the other hears of it, so that any later leader can finish the pairing."""
+    builder = TransactionBuilder()
+    name = _take_own_name(builder, store, terms.name)
+    _make_room(builder, store, name, own.ticket)
+    account, offered = _invitation(store, terms, name, actor, now_unix_ms + VALID_MS_MAX)
+    account.meta.name = account_name(own.ticket.region)
+    region = new_region(own.ticket, account.meta.id, now_unix_ms)
+    seal(region, RegionTickets(ticket=own.ticket, key_pem=own.key_pem, offered=offered))
+    reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(store, account.grants))
+    return reply, builder.create(account).create(region)
+
+
+def plan_pair(
+    store: Store, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal, now_unix_ms: int
+) -> TransactionBuilder:
+    """On the inviting side, at the first exchange."""
+    name, offered = cluster_of(store).region, request.offered
+    if not request.HasField("offered") or not invited.expires_unix_ms:
+        raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
+    if request.callee_name != name:
+        raise Refused(f"the region is now named {name}; ask it for a new token", Kind.NOT_POSSIBLE)
+    _check_ticket(offered)
+    builder, account = TransactionBuilder(), deepcopy(invited)
+    _make_room(builder, store, name, offered)
+    account.expires_unix_ms = 0
+    account.meta.name = account_name(offered.region)
+    region = with_report(new_region(offered, account.meta.id, now_unix_ms), request)
+    if not region.HasField("report"):
+        raise Refused("the first exchange must have a report")
+    region.state = Region.STATE_ANSWERING
+    seal(region, RegionTickets(ticket=offered, key_pem=key_pem))
+    return builder.update(account).create(region)
+
+
+def new_region(ticket: Ticket, account_id: str, now_unix_ms: int) -> Region:
+    return Region(
+        meta=Meta(id=new_id(), name=ticket.region, format=1),
+        cluster_id=ticket.cluster_id,
+        state=Region.STATE_PAIRING,
+        state_since_unix_ms=now_unix_ms,
+        account_id=account_id,
+        fixed_addresses=usable_addresses(ticket.addresses),
+        invited_ca_sha256=ticket.ca_sha256,
+    )
+
+
+def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
+    """A copy. Raises Refused."""
+    after = deepcopy(region)
+    if told.HasField("report"):
+        after.report.CopyFrom(accepted(region, told.report))
+        after.report_sha256 = told.report_sha256[:SHA256_BYTES]
+        if not region.HasField("report"):  # those that are only its voters' follow its reports from now on
+            del after.fixed_addresses[:]
+            after.fixed_addresses.extend(each for each in region.fixed_addresses if each not in after.report.voters)
+    return after
+
+
+def plan_update(store: Store, request: api.UpdateRegionRequest) -> tuple[api.RegionReply, TransactionBuilder]:
+    before = find_region(store, request.name)
+    region, known = deepcopy(before), [*before.report.voters, *before.fixed_addresses, VoterAddress()]
+    del region.fixed_addresses[:]
+    for given in request.addresses:
+        region.fixed_addresses.append(known[0])
+        region.fixed_addresses[-1].MergeFrom(given)
+    if len(usable_addresses(region.fixed_addresses)) < len(request.addresses):
+        raise Refused(f"give at most {tickets.ADDRESSES_MAX} addresses, each a host with its API port and join port")
+    builder = TransactionBuilder().update(region) if region != before else TransactionBuilder()
+    return api.RegionReply(region=region, own_name=cluster_of(store).region), builder
+
+
+def plan_remove(store: Store, region: Region, revocation_key: bytes) -> TransactionBuilder:
+    """The revocation ends its open calls, and returns from the hosts if a backup from before is restored."""
+    builder = TransactionBuilder().delete(region)
+    if (account := store.get(Account, region.account_id)) is not None:
+        add_revocation(builder, store, account, revocation_key)
+        builder.delete(account)
+    return builder
+
+
+def revoked_regions(store: Store) -> list[Region]:
+    """Whose account is gone, by `auth revoke` or after a restore."""
+    accounts = {region.meta.id: store.get(Account, region.account_id) for region in store.table(Region)}
+    return [each for each in store.table(Region) if (own := accounts[each.meta.id]) is None or own.revoked_unix_ms]
+
+
+def _take_own_name(builder: TransactionBuilder, store: Store, given: str) -> str:
+    require_level(store, SITES_LEVEL, "regions")
+    refuse_in_rehearsal(store, "pairings")
+    cluster = cluster_of(store)
+    name = given or cluster.region or cluster.meta.name
+    if problem := region_name_problem(name):
+        raise Refused(f"{name[:64]!r} cannot be the name of this region: {problem}; choose one with --name")
+    if name != cluster.region:
+        if len(store.table(Region)):
+            raise Refused(f"this region is named {cluster.region}, and keeps that while it has peers", Kind.CONFLICT)
+        after = deepcopy(cluster)
+        after.region = name
+        builder.update(after)
+    return name
+
+
+def _invitation(
+    store: Store, terms: api.PairingTerms, own_name: str, actor: str, expires_unix_ms: int
+) -> tuple[Account, Ticket]:
+    grants = [Grant(role=terms.grant.role, tenant=terms.grant.tenant)] if terms.HasField("grant") else []
+    for grant in grants:
+        check_grant(store, grant)
+    _check_room(store)
+    check_room(store, Account.KIND_REGION)
+    account = new_account("", Account.KIND_REGION, grants, 0)
+    ticket = cluster_ticket(store, terms.addresses)
+    if not terms.addresses:
+        del ticket.addresses[:]
+        ticket.addresses.extend(public_voters(store))
+    if not ticket.addresses:
+        raise Refused("no voter has a public address; say with --address where to reach one", Kind.NOT_POSSIBLE)
+    ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
+    ticket.region, ticket.cluster_id = own_name, cluster_of(store).meta.id
+    account.secret_sha256, account.invitation_expires_unix_ms = tickets.digest(ticket.secret), expires_unix_ms
+    account.created_by = actor
+    return account, ticket
+
+
+def _warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
+    found = strictness_warnings(store, as_delegated(grants))
+    if any(grant.role == ROLE_ADMIN and not grant.tenant for grant in grants):
+        found.append("whoever controls the other region will be root on every host of this one")
+    return found
+
+
+def _check_ticket(ticket: Ticket) -> None:
+    is_complete = is_id(ticket.cluster_id) and is_id(ticket.account_id) and usable_addresses(ticket.addresses)
+    if not is_complete or len(ticket.ca_sha256) != SHA256_BYTES or ticket.ByteSize() > tickets.TEXT_CHARACTERS_MAX:
+        raise Refused("the token does not describe a region; make a new one with `fairway region invite`")
+    if problem := region_name_problem(ticket.region):
+        raise Refused(f"{ticket.region[:64]!r} cannot be the name of a region: {problem}")
+
+
+def _make_room(builder: TransactionBuilder, store: Store, own_name: str, ticket: Ticket) -> None:
+    """Deletes what is left of a pairing that the same cluster has ended. The refusals are read on either side."""
+    name, regions = ticket.region, store.table(Region)
+    if ticket.cluster_id == cluster_of(store).meta.id:
+        raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
+    same = regions.unique("cluster", ticket.cluster_id)
+    if same is not None and same.state != Region.STATE_REFUSING:
+        advice = f"to pair them again, first run `fairway region rm {same.meta.name}` in {own_name}"
+        raise Refused(f"{own_name} is already paired with {same.meta.name}; {advice}", Kind.CONFLICT)
+    if name == own_name:
+        raise Refused(f"both regions are named {name}; choose another name with --name", Kind.CONFLICT)
+    if regions.unique("name", name) not in (None, same):
+        advice = f"choose another name with --name, or run `fairway region rm {name}` in {own_name}"
+        raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
+    _check_room(store)
+    if same is not None:
+        builder.delete(same)
+    names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
+    for former in filter(None, (store.table(Account).unique("name", each) for each in names)):
+        if former.kind != Account.KIND_REGION:
+            raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
+        builder.delete(former)
+
+
+def _check_room(store: Store) -> None:
+    if len(store.table(Region)) >= PEERS_MAX:
+        raise Refused(f"a region can have at most {PEERS_MAX} peers", Kind.EXHAUSTED)

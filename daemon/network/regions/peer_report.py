@@ -1,0 +1,76 @@
+"""Checks what a peer says of itself. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from copy import deepcopy
+
+from cryptography import x509
+
+from daemon.access.accounts import is_valid_address
+from daemon.node.config.checks import unicast_address_error
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import CERTIFICATE_BYTES_MAX, certificate_pem, is_ca_of
+from daemon.state.exports import usable_exports
+from proto.accounts_api_pb2 import VoterAddress
+from proto.formats import tickets
+from proto.regions_pb2 import Region, RegionReport
+from proto.rules.addresses import parse_address
+from proto.rules.regions import GATEWAYS_MAX, INGRESS_ADDRESSES_MAX, REPORT_BYTES_MAX
+
+SHA256_BYTES = 32
+
+
+def digest_of(report: RegionReport) -> bytes:
+    return hashlib.sha256(report.SerializeToString(deterministic=True)).digest()
+
+
+def accepted(region: Region, report: RegionReport) -> RegionReport:
+    """Without the entries that this build cannot use. Fields of later builds stay. Raises Refused."""
+    name = region.meta.name
+    if report.ByteSize() > REPORT_BYTES_MAX:
+        raise Refused(f"the report of region {name} is larger than {REPORT_BYTES_MAX >> 10} KiB", Kind.EXHAUSTED)
+    if (report.name, report.cluster_id) != (name, region.cluster_id):
+        raise Refused(f"region {name} sent a report about another region or cluster")
+    kept = deepcopy(report)
+    kept.ca_pem = _own_cas(region, report.ca_pem)
+    del kept.voters[:]
+    kept.voters.extend(usable_addresses(each for each in report.voters if _is_remote(each.host)))
+    kept.gateway_addresses[:] = list(filter(_is_remote, report.gateway_addresses[:GATEWAYS_MAX]))
+    kept.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
+    del kept.exports[:]
+    kept.exports.extend(usable_exports(report.exports))
+    for shared in kept.names:
+        shared.addresses[:] = list(filter(_is_remote, shared.addresses[:INGRESS_ADDRESSES_MAX]))
+    return kept
+
+
+def emptied(report: RegionReport) -> RegionReport:
+    """Of a peer that has removed this region: only what is needed to ask it again."""
+    return RegionReport(name=report.name, cluster_id=report.cluster_id, ca_pem=report.ca_pem, voters=report.voters)
+
+
+def usable_addresses(addresses: Iterable[VoterAddress]) -> list[VoterAddress]:
+    found = [each for each in addresses if is_valid_address(each) and each.api_port and each.join_port]
+    return found[: tickets.ADDRESSES_MAX]
+
+
+def _own_cas(region: Region, bundle_pem: bytes) -> bytes:
+    """A CA names its cluster, and no two peers have the same cluster. So none can pass off another's as its own."""
+    try:
+        cas = x509.load_pem_x509_certificates(bundle_pem) if len(bundle_pem) <= CERTIFICATE_BYTES_MAX else []
+        if cas and all(is_ca_of(each, region.cluster_id) for each in cas):
+            return b"".join(map(certificate_pem, cas))
+    except (ValueError, x509.InvalidVersion):
+        pass
+    raise Refused(f"the CA certificates that region {region.meta.name} sent are not those of its cluster")
+
+
+def _is_remote(text: str) -> bool:
+    """A peer must not point this region's hosts or clients at themselves, or at a metadata service."""
+    if unicast_address_error(text) is not None:
+        return False
+    address = parse_address(text)
+    address = getattr(address, "ipv4_mapped", None) or address
+    return not (address.is_loopback or address.is_link_local or address.is_unspecified)

@@ -1,0 +1,50 @@
+"""What one exchange changes in a stored peer. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+
+from daemon.network.regions.pairing import with_report
+from daemon.network.regions.peer_report import emptied
+from daemon.node.errors import Kind, Refused
+from proto.regions_api_pb2 import ExchangeReportsReply
+from proto.regions_pb2 import Region
+
+SILENT_AFTER_S = 5.0  # of failed exchanges; outlasts an election there
+SAMPLES_MAX = 15  # the lowest is the round-trip time
+ROUND_TRIP_STEP_MS_MIN = 5
+ROUND_TRIP_STEP_SHARE_MIN = 0.25
+
+
+def after_answer(region: Region, reply: ExchangeReportsReply, samples_ms: Sequence[float], now_unix_ms: int) -> Region:
+    """Raises Refused."""
+    after = with_report(region, reply)
+    if not after.HasField("report"):
+        raise Refused("it sent no report")
+    _set_state(after, Region.STATE_ANSWERING, "", now_unix_ms)
+    measured_ms, stored_ms = max(1, round(min(samples_ms))), region.round_trip_ms
+    has_moved = abs(measured_ms - stored_ms) > max(ROUND_TRIP_STEP_MS_MIN, stored_ms * ROUND_TRIP_STEP_SHARE_MIN)
+    if not stored_ms or (has_moved and (measured_ms < stored_ms or len(samples_ms) >= SAMPLES_MAX)):
+        after.round_trip_ms = measured_ms
+    return after
+
+
+def after_failure(region: Region, failure: Refused, failing_s: float, now_unix_ms: int) -> Region:
+    after = deepcopy(region)
+    if failure.kind is Kind.DENIED:
+        _set_state(after, Region.STATE_REFUSING, failure.message, now_unix_ms)
+        if region.HasField("report"):
+            after.report.CopyFrom(emptied(region.report))
+            after.report_sha256 = b""
+    elif region.state == Region.STATE_ANSWERING and failing_s >= SILENT_AFTER_S:
+        _set_state(after, Region.STATE_SILENT, failure.message, now_unix_ms)
+    elif region.state in (Region.STATE_SILENT, Region.STATE_PAIRING) and failing_s >= SILENT_AFTER_S:
+        after.problem = failure.message
+    return after
+
+
+def _set_state(region: Region, state: Region.State.ValueType, problem: str, now_unix_ms: int) -> None:
+    if region.state != state:
+        region.state, region.state_since_unix_ms = state, now_unix_ms
+    region.problem = problem

@@ -1,0 +1,156 @@
+"""Keeps this host's tunnel between sites as `Paths` says. In a cluster that is not stretched it only waits."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from daemon.network.sites.directory import Paths, node_key
+from daemon.network.sites.plan import peer_of
+from daemon.network.sites.roster import save_roster
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.site_key import private_site_key
+from net.errors import NetworkError
+from net.keyed import Follower, Keyed
+from net.overlay.site_tunnel import PEER_KEY, DesiredTunnel, SitePeer, SiteTunnel
+from proto import objects_pb2 as objects
+from proto.paths_pb2 import SiteRoster
+from proto.process import beat
+from proto.rules.paths import Path, site_address, zone_of
+
+logger = logging.getLogger(__name__)
+
+CHECK_S = 2.0  # the kernel does not report what becomes of a WireGuard device
+CHECK_SHARE_MAX, CHECK_S_MAX = 0.02, 60.0
+LINGER_S = 5.0  # a peer stays for so long, so that it hears why it is none any more: it was removed, say
+
+
+async def _nothing(_node_ids: Collection[str]) -> None:
+    pass
+
+
+class TunnelAgent:
+    """`rerouted` is called with the ids of hosts that are reached at another address now."""
+
+    def __init__(self, identity: Identity, paths: Paths, open_tunnel: Callable[[], SiteTunnel]) -> None:
+        self.problem = ""  # why this host reaches no other site, in words
+        self.rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
+        self._identity = identity
+        self.paths = paths
+        self._open_tunnel = open_tunnel
+        self._tunnel: SiteTunnel | None = None
+        self._nodes = Follower(node_key)
+        self._basis: object = None  # all that the peers were planned from, but the nodes
+        self._peers: Keyed[SitePeer] = Keyed(PEER_KEY)
+        self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by address inside: until when, who
+        self._far: set[str] = set()
+        self._saved: SiteRoster | None = None
+        self._check_at_s = 0.0
+        self._busy = trio.Lock()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Has started once nothing for other sites can leave in the clear. The device outlasts it."""
+        try:
+            changed = self.paths.changed
+            await self._pass()
+            task_status.started()
+            while True:
+                with trio.move_on_at(self._check_at_s if self._tunnel is not None else math.inf):
+                    await changed.wait()
+                changed = self.paths.changed
+                if rerouted := await self._pass():
+                    await self.rerouted(rerouted)
+        finally:
+            if self._tunnel is not None:
+                self._tunnel.close()
+
+    async def remove(self) -> None:
+        """This host leaves its cluster: the tunnel is not made again."""
+        await self._busy.acquire()
+        await self._remove()
+
+    async def _remove(self) -> None:
+        tunnel, self._tunnel, self.problem = self._tunnel, None, ""
+        if tunnel is not None:
+            try:
+                await trio.to_thread.run_sync(tunnel.remove)
+            except NetworkError as error:
+                logger.warning("the tunnel between sites cannot be removed: %s", error)
+            finally:
+                tunnel.close()
+
+    async def _pass(self) -> set[str]:
+        async with self._busy:
+            own, sites = self.paths.own, self.paths.sites
+            if sites is None and self._basis is None:
+                return set()
+            if sites is None:
+                rerouted, self._far, self._basis, self._peers = self._far, set(), None, Keyed(PEER_KEY)
+                self._nodes, self._leaving = Follower(node_key), {}
+                await self._remove()
+            elif own is None:  # it was removed: until its tasks have stopped, nothing of theirs may leave in the clear
+                rerouted, self._check_at_s = set(), beat.due(CHECK_S)
+            else:
+                rerouted = self._plan(own, sites.relay_node_id)
+                await self._apply(own)
+            await self._save()
+            return rerouted
+
+    def _plan(self, own: objects.Node, relay_id: str) -> set[str]:
+        """Returns the hosts whose path has changed between direct and the tunnel."""
+        basis, now_s = (zone_of(own), bool(own.public_address), relay_id), trio.current_time()
+        pairs = self._nodes.advance(self.paths.nodes)
+        if anew := basis != self._basis:
+            pairs = [
+                *((before, None) for before, after in pairs if after is None),
+                *((None, e) for e in self.paths.nodes),
+            ]
+        self._basis = basis
+        rerouted, put, removed = set(), [], []
+        for before, after in pairs:
+            node = after or before
+            assert node is not None
+            far = after is not None and self.paths.path_to(after) is not Path.DIRECT
+            if far != (node.meta.id in self._far) and after is not None and (anew or before is not None):
+                rerouted.add(node.meta.id)
+            (self._far.add if far else self._far.discard)(node.meta.id)
+            address = site_address(node)
+            if after is not None and (peer := peer_of(own, after, relay_id)) is not None:
+                put.append(peer)
+                removed += [self._leaving.pop(address)[1]] if address in self._leaving else []
+            elif address not in self._leaving and (known := self._peers.get(node.meta.id)) is not None:
+                put.append(replace(known, peer=known.peer._replace(inner=address)))
+                self._leaving[address] = now_s + LINGER_S, put[-1]
+        over = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
+        self._peers = self._peers.updated(put, [*removed, *(self._leaving.pop(each)[1] for each in over)])
+        return rerouted
+
+    async def _apply(self, own: objects.Node) -> None:
+        key = private_site_key(self._identity.key)
+        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.paths.complete)
+        began_s, problem = trio.current_time(), ""
+        compare = began_s >= self._check_at_s
+        try:
+            self._tunnel = self._tunnel or self._open_tunnel()
+            await trio.to_thread.run_sync(partial(self._tunnel.apply, desired, compare=compare))
+        except NetworkError as error:
+            problem = str(error)
+        if problem and problem != self.problem:
+            logger.error("the tunnel between sites, without which this host reaches no other site: %s", problem)
+        self.problem = problem
+        if compare:
+            rest_s = min((trio.current_time() - began_s) / CHECK_SHARE_MAX, CHECK_S_MAX)
+            self._check_at_s = max(beat.due(CHECK_S), began_s + (0.0 if problem or self._saved is None else rest_s))
+
+    async def _save(self) -> None:
+        if (roster := self.paths.roster()) != self._saved:
+            try:
+                await trio.to_thread.run_sync(save_roster, self._identity.folder, roster)
+                self._saved = roster
+            except OSError as error:
+                logger.warning("the paths to the voters cannot be saved: %s", error)

@@ -1,0 +1,125 @@
+"""Where this host reaches each other one. In a cluster that is not stretched it holds nothing and changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+
+import trio
+
+from daemon.network.sites.roster import roster_of
+from daemon.node.host.view import HostView
+from net.keyed import Keyed
+from proto import objects_pb2 as objects
+from proto.paths_pb2 import SiteRoster
+from proto.rules.paths import Path, is_stretched, path_between, site_address, site_pool
+
+WITNESSES_MAX = 4
+
+
+def node_key(node: objects.Node) -> str:
+    return node.meta.id
+
+
+class Paths:
+    """By the host's view. A roster counts before that, until a leader has said something newer."""
+
+    def __init__(self, cluster_id: str, node_id: str, view: HostView, roster: SiteRoster | None) -> None:
+        self.node_id = node_id
+        self.sites: objects.Sites | None = None  # None: the cluster is not stretched
+        self.nodes = Keyed(node_key)
+        self.complete = False  # else `nodes` are only those of the roster
+        self.changed = trio.Event()  # then replaced
+        self._cluster_id = cluster_id
+        self._view = view
+        self._roster = roster
+        self._position = view.position
+        self._voting: set[str] = set()
+        self._read_all()
+
+    @property
+    def own(self) -> objects.Node | None:
+        return self.nodes.get(self.node_id)
+
+    def address_of(self, node_id: str, address: str) -> str:
+        """At which this host reaches the one whose private address is `address`. Any thread may ask.
+
+        An unknown host gets an address that leads nowhere: its private one may be another machine's here."""
+        nodes = self.nodes
+        if self.sites is None or node_id == self.node_id:
+            return address
+        own, node = nodes.get(self.node_id), nodes.get(node_id)
+        if own is None or node is None:
+            return site_pool(address).partition("/")[0]
+        return address if path_between(own, node, True) is Path.DIRECT else site_address(node)
+
+    def path_to(self, node: objects.Node) -> Path:
+        return Path.DIRECT if (own := self.own) is None else path_between(own, node, True)
+
+    def voters(self) -> list[objects.Node]:
+        """The other hosts with a vote."""
+        return [node for each in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(each))]
+
+    def witnesses(self) -> list[objects.Node]:
+        """Where the voters are behind the relay: public hosts, which can tell when it was replaced."""
+        if not any(self.path_to(node) is Path.RELAYED for node in self.voters()):
+            return []
+        return list(islice((node for node in self.nodes if node.public_address), WITNESSES_MAX))
+
+    def roster(self) -> SiteRoster:
+        relay = self.nodes.get(self.sites.relay_node_id) if self.sites is not None else None
+        return roster_of(self._cluster_id, self.sites, [*self.voters(), relay, self.own])
+
+    def follow(self) -> None:
+        """After each change of the view."""
+        view = self._view
+        cluster, told = view.cluster, view.told_since(self._position, "node")
+        if cluster is None or view.position == self._position:
+            return
+        self._position = view.position
+        outdated = self._roster is not None and view.complete
+        if outdated:
+            self._roster = None
+        if self.sites is None and not is_stretched(cluster):
+            return
+        if told is None or outdated or self.sites is None or not is_stretched(cluster):
+            self._read_all()
+        elif told or cluster.sites != self.sites:
+            self.sites = cluster.sites
+            now = {each: view.node(each) for each in (key.partition("/")[2] for key in told)}
+            self._take(filter(None, now.values()), filter(None, map(self.nodes.get, now)))
+
+    def learn(self, roster: SiteRoster) -> None:
+        """What the leader says outside of a session."""
+        if roster != self.roster():
+            self._roster = roster
+            self._read_all()
+
+    def learn_relay(self, node_id: str) -> None:
+        """What any host that knows the leader says, while this one has no session."""
+        relay = self.nodes.get(node_id)
+        if self.sites is not None and relay is not None and relay.public_address and self.witnesses():
+            sites = objects.Sites(relay_node_id=node_id)
+            self.learn(roster_of(self._cluster_id, sites, [*self.voters(), relay, self.own]))
+
+    def learn_missing(self, nodes: Iterable[objects.Node]) -> None:
+        """Voters that this host's part in consensus has heard of, and its session has not."""
+        if self.sites is not None and (missing := [node for node in nodes if self.nodes.get(node.meta.id) is None]):
+            self._take(missing, ())
+
+    def _read_all(self) -> None:
+        source = self._roster if self._roster is not None else self._view.cluster
+        sites = source.sites if source is not None and source.HasField("sites") else None
+        listed = list(self._roster.nodes) if self._roster is not None else []
+        ids, ordinals = set(map(node_key, listed)), {node.network.ordinal for node in listed}
+        viewed = (node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals)
+        self._take([*viewed, *listed] if sites is not None else (), list(self.nodes))
+        self.sites, self.complete = sites, self._view.cluster is not None
+
+    def _take(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
+        put, removed = list(put), list(removed)
+        self.nodes = self.nodes.updated(put, removed)
+        self._voting.difference_update(map(node_key, removed))
+        self._voting.update(node.meta.id for node in put if node.voter)
+        self.changed.set()
+        self.changed = trio.Event()

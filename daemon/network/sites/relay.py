@@ -1,0 +1,73 @@
+"""Which public host relays between hosts that have no public address. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container
+from copy import deepcopy
+from functools import partial
+
+from daemon.state.site_rules import is_public, zones_of
+from proto import objects_pb2 as objects
+from proto.rules.paths import is_stretched
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+UNDERLAY_PATH = "underlay path"  # the condition of a host whose probes of another are not answered
+RELAY_LABEL = "relay"  # "true": before all others; "false": only where no other is up
+
+
+def plan_relay(store: Store) -> TransactionBuilder:
+    """The relay stays until a better one is there, since a change costs the packets under way.
+
+    A cluster with several zones stays stretched without a public host: else they would send to each other in the clear.
+    """
+    builder, nodes = TransactionBuilder(), store.table(objects.Node)
+    for cluster in filter(is_stretched, store.table(objects.Cluster)):
+        present, drawbacks = nodes.get(cluster.sites.relay_node_id), partial(_drawbacks, _unreached(store))
+        if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
+            candidates = [present, *nodes.where(_is_preferred)]
+        else:
+            candidates = nodes.where(is_public)
+        best = min(candidates, key=lambda node: (drawbacks(node), node is not present, node.meta.name), default=None)
+        after = deepcopy(cluster)
+        after.sites.relay_node_id = best.meta.id if best is not None else ""
+        if best is None and len(zones_of(store)) <= 1:
+            after.ClearField("sites")
+        if after != cluster:
+            builder.update(after)
+    return builder
+
+
+def _is_preferred(node: objects.Node) -> bool:
+    return bool(node.public_address) and node.meta.labels.get(RELAY_LABEL) == "true"
+
+
+def _unreached(store: Store) -> set[str]:
+    """Ids of hosts that most of those without a public address cannot probe: a firewall is closed, say."""
+    nodes = store.table(objects.Node)
+    votes = Counter(
+        each.node_id for node in nodes.where(_complains) for each in node.conditions if each.kind == UNDERLAY_PATH
+    )
+    hidden_count = len(nodes.where(_is_hidden_and_up)) if votes else 0
+    return {node_id for node_id, count in votes.items() if 2 * count > hidden_count}
+
+
+def _is_hidden_and_up(node: objects.Node) -> bool:
+    return not node.public_address and node.state == objects.NODE_STATE_READY
+
+
+def _complains(node: objects.Node) -> bool:
+    return _is_hidden_and_up(node) and any(each.kind == UNDERLAY_PATH for each in node.conditions)
+
+
+def _drawbacks(unreached: Container[str], node: objects.Node) -> tuple[bool, ...]:
+    """The worst first. A host whose daemon is silent still forwards."""
+    return (
+        node.state not in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT),
+        node.meta.id in unreached,
+        node.meta.labels.get(RELAY_LABEL) == "false",
+        node.life.stop in (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED),
+        node.availability == objects.AVAILABILITY_DRAINING,
+        not _is_preferred(node),
+    )

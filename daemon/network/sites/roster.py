@@ -1,0 +1,77 @@
+"""The roster: the few nodes that a host needs to build its tunnel to the leader. It comes with the join, and is kept
+beside the host's keys. Only hosts of a stretched cluster have the file."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.identity import ROSTER_FILE
+from proto import objects_pb2 as objects
+from proto.paths_pb2 import SiteRoster
+from proto.process import durable
+from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
+from raft.store import Store
+
+logger = logging.getLogger(__name__)
+
+
+def roster_of(cluster_id: str, sites: objects.Sites | None, nodes: Iterable[objects.Node | None]) -> SiteRoster:
+    """Of two nodes with the same id, the later counts."""
+    by_id = {node.meta.id: node for node in nodes if node is not None and sites is not None}
+    return SiteRoster(cluster_id=cluster_id, sites=sites, nodes=[_brief(by_id[each]) for each in sorted(by_id)])
+
+
+def stored_roster(store: Store, own: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:
+    """For the host `own`. `cluster`: as it is about to be stored."""
+    cluster = cluster or cluster_of(store)
+    if not is_stretched(cluster):
+        return roster_of(cluster.meta.id, None, ())
+    nodes = store.table(objects.Node)
+    return roster_of(
+        cluster.meta.id, cluster.sites, [*nodes.where(_has_vote), nodes.get(cluster.sites.relay_node_id), own]
+    )
+
+
+def _has_vote(node: objects.Node) -> bool:
+    return node.voter
+
+
+def _brief(node: objects.Node) -> objects.Node:
+    return objects.Node(
+        meta=objects.Meta(id=node.meta.id, name=node.meta.name, labels={ZONE_LABEL: zone_of(node)}),
+        role=node.role,
+        voter=node.voter,
+        address=node.address,
+        public_address=node.public_address,
+        public_port=node.public_port,
+        site_key=node.site_key,
+        api_port=node.api_port,
+        raft_port=node.raft_port,
+        join_port=node.join_port,
+        network=objects.NodeNetwork(ordinal=node.network.ordinal),
+    )
+
+
+def load_roster(folder: Path, cluster_id: str) -> SiteRoster | None:
+    """None where there is none that can be used: the host's saved state then says the same, a little later."""
+    try:
+        roster = SiteRoster.FromString((folder / ROSTER_FILE).read_bytes())
+    except FileNotFoundError:
+        return None
+    except (OSError, DecodeError) as error:
+        logger.warning("%s cannot be read: %s", folder / ROSTER_FILE, error)
+        return None
+    return roster if roster.cluster_id == cluster_id else None
+
+
+def save_roster(folder: Path, roster: SiteRoster) -> None:
+    """Raises OSError."""
+    if roster.HasField("sites"):
+        durable.write(folder / ROSTER_FILE, roster.SerializeToString(), 0o600)
+    else:
+        (folder / ROSTER_FILE).unlink(missing_ok=True)

@@ -1,0 +1,97 @@
+"""The kernel's counters of the whole host: proc_stat(5), proc_meminfo(5), proc_net(5), and admin-guide/iostats.rst."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from daemon.node.config.sections import Config
+from daemon.node.host.facts import Disk
+from runtime.cgroups import kernel_text
+from runtime.inside.usage import Pressure, Traffic, host_pressure, interfaces_of
+
+CPU_MODES = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
+_SECTOR_BYTES = 512  # in these statistics, whatever the device's own are
+
+
+class DeviceCounters(NamedTuple):
+    """Of a block device."""
+
+    reads: int = 0
+    read_bytes: int = 0
+    writes: int = 0
+    written_bytes: int = 0
+    busy_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class HostCounters:
+    """Totals since the boot, and what the host holds now."""
+
+    cores: int
+    cpu_s: Mapping[str, float]  # of all cores together, by CPU_MODES
+    memory_bytes: int
+    memory_available_bytes: int
+    disks: Sequence[Disk] = ()  # the file systems that Fairway writes to; the collector adds those that answer
+    swap_bytes: int = 0
+    swap_used_bytes: int = 0
+    load: tuple[float, ...] = (0.0, 0.0, 0.0)  # over 1, 5 and 15 minutes
+    boot_unix_s: int = 0
+    oom_kills: int = 0  # of any process
+    interfaces: Mapping[str, Traffic] = field(default_factory=dict)
+    devices: Mapping[str, DeviceCounters] = field(default_factory=dict)
+    pressure: Pressure | None = None
+
+    @property
+    def busy_s(self) -> float:
+        return sum(seconds for mode, seconds in self.cpu_s.items() if mode not in ("idle", "iowait"))
+
+
+def read_host(config: Config) -> HostCounters:
+    """Blocking."""
+    stat = kernel_text("/proc/stat")
+    ticks, per_s = stat.partition("\n")[0].split()[1:], os.sysconf("SC_CLK_TCK")
+    memory = kernel_text("/proc/meminfo")
+    total, available, swap, swap_free = (
+        1024 * _after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
+    )
+    return HostCounters(
+        cores=stat.count("\ncpu"),
+        cpu_s={mode: int(count) / per_s for mode, count in zip(CPU_MODES, ticks, strict=False)},
+        memory_bytes=total,
+        memory_available_bytes=available,
+        swap_bytes=swap,
+        swap_used_bytes=swap - swap_free,
+        load=os.getloadavg(),
+        boot_unix_s=_after(stat, "btime "),
+        oom_kills=_after(kernel_text("/proc/vmstat"), "oom_kill "),
+        interfaces=dict(uplinks(kernel_text("/proc/self/net/dev"), config.network.interface_prefix)),
+        devices=dict(block_devices(kernel_text("/proc/diskstats"))),
+        pressure=host_pressure(),
+    )
+
+
+def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
+    """Without the loopback and the interfaces of containers, which come and go, and whose traffic that leaves the host
+    is counted on another interface too."""
+    left_out = (own_prefix, "veth", "docker", "br-", "cali", "cni")
+    return ((name, each) for name, each in interfaces_of(text) if name != "lo" and not name.startswith(left_out))
+
+
+def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tuple[str, DeviceCounters]]:
+    """Whole disks. Partitions, loop devices, RAID and the device mapper would count the same bytes again."""
+    for words in map(str.split, text.splitlines()):
+        if len(words) < 13 or words[2].startswith("loop"):
+            continue
+        if (folder / words[2].replace("/", "!") / "device").exists():
+            reads, read, writes, written, busy_ms = (int(words[at]) for at in (3, 5, 7, 9, 12))
+            yield words[2], DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000)
+
+
+def _after(text: str, start: str) -> int:
+    """The first number of the line with this start; 0 where there is none."""
+    words = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
+    return int(words[0]) if words and words[0].isdecimal() else 0

@@ -1,0 +1,207 @@
+"""Looks at this host: disks, memory, tables, clock, names; blocking parts run in worker threads. No judgement."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import functools
+import os
+import resource
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.node.config.sections import Config
+from daemon.node.host.conditions import Readings
+from daemon.node.host.vulnerabilities import known_holes
+from net.probes import attempts as path_attempts
+from proto.doctor_pb2 import Finding
+
+CONTAINERD_FOLDER = Path("/var/lib/containerd")
+UPSTREAM_SECONDS_MAX = 1.0
+CONTAINERD_SECONDS_MAX = 1.0
+VERSION_SECONDS_MAX = 5.0
+UPSTREAMS_ASKED_MAX = 3
+_TIMEX_BYTES = 256
+_TIME_ERROR = 5
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
+
+
+def disk_places(config: Config) -> list[tuple[Path, str]]:
+    """Where fairwayd and containerd write, and what."""
+    return [
+        (config.host.state_folder, "state"),
+        (config.storage.volumes_folder, "volumes"),
+        (config.logs.folder, "logs"),
+        (CONTAINERD_FOLDER, "images"),
+        (config.host.run_folder, "sockets"),
+    ]
+
+
+def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
+    """Their file systems, each once."""
+    found: dict[int, Disk] = {}
+    for path, what in places:
+        try:
+            device, status = path.stat().st_dev, os.statvfs(path)
+        except OSError:
+            continue
+        size = status.f_frsize
+        free, whole = status.f_bavail * size, status.f_blocks * size
+        found.setdefault(device, Disk(str(path), what, free, whole, status.f_favail, status.f_files, device))
+    return list(found.values())
+
+
+def containerd_error(config: Config) -> str:
+    """Why nothing answers at containerd's socket, on a host whose daemon does not use it yet; empty: it answers."""
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as unix:
+            unix.settimeout(CONTAINERD_SECONDS_MAX)
+            unix.connect(str(config.containerd.socket))
+    except OSError as error:
+        return f"{config.containerd.socket}: {error.strerror or error}"
+    return ""
+
+
+def runtime_holes() -> list[Finding]:
+    """Of the programs that run containers here."""
+    found = []
+    for program in ("runc", "containerd"):
+        path = shutil.which(program)
+        if path is not None:
+            found += known_holes(program, _version_of(path, Path(path).stat().st_mtime_ns))
+    return found
+
+
+@functools.lru_cache(maxsize=8)
+def _version_of(path: str, _changed_ns: int) -> str:
+    try:
+        return subprocess.run([path, "--version"], capture_output=True, text=True, timeout=VERSION_SECONDS_MAX).stdout
+    except (OSError, subprocess.SubprocessError):
+        return ""
+
+
+def memory_bytes() -> tuple[int, int]:
+    """(available, in all) of proc_meminfo(5); 0 where it does not say."""
+    values = {}
+    for line in text_or_empty("/proc/meminfo").splitlines():
+        words = line.split()
+        if len(words) >= 2 and words[1].isdecimal():
+            values[words[0]] = int(words[1]) * 1024
+    return values.get("MemAvailable:", 0), values.get("MemTotal:", 0)
+
+
+def descriptors() -> tuple[int, int, int, int]:
+    """(own, own limit, the system's, the system's limit)."""
+    try:
+        own = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a Path for each of thousands would cost more
+    except OSError:
+        own = 0
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    numbers = text_or_empty("/proc/sys/fs/file-nr").split()
+    used, most = (int(numbers[0]), int(numbers[2])) if len(numbers) == 3 else (0, 0)
+    return own, 0 if limit == resource.RLIM_INFINITY else limit, used, most
+
+
+def clock_unsynchronised() -> bool:
+    """What the kernel says of its clock (adjtimex(2)); False where it does not say."""
+    buffer = ctypes.create_string_buffer(_TIMEX_BYTES)  # modes 0: only asks
+    try:
+        state = ctypes.CDLL(None, use_errno=True).adjtimex(buffer)
+    except (OSError, AttributeError):
+        return False
+    return bool(state == _TIME_ERROR)
+
+
+def forwarding() -> bool:
+    """Whether the kernel forwards IPv4 packets."""
+    return text_or_empty("/proc/sys/net/ipv4/ip_forward").strip() != "0"
+
+
+def process_memory_bytes() -> int:
+    """Resident memory of this process (proc_pid_statm(5))."""
+    words = text_or_empty("/proc/self/statm").split()
+    return int(words[1]) * os.sysconf("SC_PAGE_SIZE") if len(words) > 1 else 0
+
+
+async def silent_upstreams(servers: Sequence[str]) -> list[str]:
+    """Those of the upstream name servers that do not answer a question in time."""
+    silent: list[str] = []
+
+    async def ask(server: str) -> None:
+        if not await path_attempts.answers(server, UPSTREAM_SECONDS_MAX):
+            silent.append(server)
+
+    async with trio.open_nursery() as nursery:
+        for server in servers[:UPSTREAMS_ASKED_MAX]:
+            nursery.start_soon(ask, server)
+    return sorted(silent)
+
+
+def pressure() -> Readings:
+    """Of memory, CPU and processes."""
+    available, total = memory_bytes()
+    return Readings(
+        memory_available=available / total if total else 1.0,
+        memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
+        cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
+        pids_used=_threads_used(),
+    )
+
+
+def write_error(folder: Path) -> str:
+    """Why a small file cannot be written to disk there; empty: it can, or there is only no room."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(b"\0")
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        return "" if error.errno in _FULL else error.strerror or str(error)
+    return ""
+
+
+def stalled(text: str, line: str, window: str) -> float:
+    """A share of the time, of a file of /proc/pressure; 0 where it does not say."""
+    for words in map(str.split, text.splitlines()):
+        if words and words[0] == line:
+            for each in words[1:]:
+                name, _, value = each.partition("=")
+                if name == window:
+                    return float(value) / 100
+    return 0.0
+
+
+def _threads_used() -> float:
+    """Of those that the kernel gives at most (proc_loadavg(5), proc_sys_kernel(5))."""
+    total = text_or_empty("/proc/loadavg").split()
+    limits = [
+        int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text
+    ]
+    if len(total) < 4 or not limits:
+        return 0.0
+    return int(total[3].partition("/")[2]) / min(limits)
+
+
+def text_or_empty(path: str) -> str:
+    try:
+        return Path(path).read_text()
+    except OSError:
+        return ""
+
+
+@dataclass(frozen=True)
+class Disk:
+    path: str
+    what: str  # "state", "images", "logs"
+    free_bytes: int
+    size_bytes: int
+    free_inodes: int
+    inodes: int  # 0: the file system does not count them
+    device: int = 0  # its number

@@ -1,0 +1,117 @@
+"""What else is on this host and could meet with Fairway: programs on its ports, networks, a saved firewall."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from daemon.node.config.sections import Config
+from daemon.node.config.settings import metrics_port
+from daemon.node.host.listeners import THE_KERNEL, HostListeners
+from daemon.node.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
+from daemon.node.identity.network_settings import VXLAN_PORT
+from net.dns_ports import PORT_BEHIND_RULES
+from net.errors import KernelRefused
+from net.model import PROBE_PORT
+from net.neighbours.firewalls import locked
+from net.neighbours.networks import host_networks
+from net.neighbours.port_owners import own_sockets
+from net.neighbours.programs import Program, other_programs
+from net.nftables.table import table_name
+from net.tasks.listeners import listening
+
+logger = logging.getLogger(__name__)
+
+SAVED_FIREWALLS = ("nftables.conf", "nftables.d/*", "nftables/*.nft", "sysconfig/nftables.conf")
+# A map of the tables that versions before 0.2 made, which nft cannot load.
+_UNLOADABLE = "type ipv4_addr . mark : ipv4_addr"
+_ETC = Path("/etc")
+
+
+@dataclass(frozen=True)
+class Neighbours:
+    """In words, each of them."""
+
+    ports_taken: tuple[str, ...] = ()  # that fairwayd would need, on a host without a cluster
+    networks_hidden: tuple[str, ...] = ()  # by the cluster's pools, or by the default ones
+    networks_partly_hidden: tuple[str, ...] = ()
+    saved_firewalls: tuple[str, ...] = ()  # files that hold our table as nft cannot load it
+    stale_firewalls: tuple[str, ...] = ()  # files that hold our table, on a host without a cluster
+    locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
+    programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
+    overlay_port_owner: str = ""  # of the default port, on a host without a cluster
+    metrics_port_taken: tuple[str, ...] = ()
+
+
+def look(config: Config, pools: Collection[str]) -> Neighbours:
+    """`pools`: the cluster's; empty on a host without one. Blocking. What cannot be read is left out."""
+    try:
+        networks = host_networks(config.network.interface_prefix)
+        taken = () if pools else own_ports_taken(config)
+        of_metrics = _taken(config, {("tcp", metrics_port(config))})
+        locked_firewalls = locked(config.network.interface_prefix)
+        programs = other_programs(config.network.interface_prefix)
+        owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
+    except KernelRefused as error:
+        logger.warning("look at the host's networks, ports and firewalls: %s", error)
+        networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
+        of_metrics = ()
+    known = pools or (HOST_POOL, VIP_POOL)
+    unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
+    return Neighbours(
+        taken,
+        tuple(f"{network_text(network)} in {pool}" for network, pool in cut_off(known, networks)),
+        tuple(f"{network_text(network)} around {pool}" for network, pool in partly_hidden(known, networks)),
+        tuple(unloadable),
+        () if pools else tuple(loadable),
+        tuple(locked_firewalls),
+        programs,
+        owner,
+        of_metrics,
+    )
+
+
+def udp_port_owner(config: Config, port: int) -> str:
+    """The name of a program, THE_KERNEL for a tunnel, or empty where the port is free. Raises KernelRefused."""
+    found = [each for each in listening("udp") if each.port == port]
+    described = HostListeners(config.containerd.cgroup_parent).describe(found)
+    return next((each.program or THE_KERNEL for each in described), "")
+
+
+def own_ports(config: Config) -> set[tuple[str, int]]:
+    """(protocol, port) at which fairwayd listens."""
+    wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
+    return wanted | {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
+
+
+def own_ports_taken(config: Config) -> tuple[str, ...]:
+    """Ports that fairwayd is about to need, as "7443/tcp (nginx)". Raises KernelRefused."""
+    return _taken(config, own_ports(config))
+
+
+def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
+    own = own_sockets()  # of a part in a cluster that is just ending
+    found = [
+        each
+        for each in listening("tcp") | listening("udp")
+        if (each.protocol, each.port) in wanted and each.inode not in own
+    ]
+    described = HostListeners(config.containerd.cgroup_parent).describe(found)
+    return tuple(f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in described)
+
+
+def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:
+    """Files from which nftables is loaded at a start and that hold our table, as `nft list ruleset` prints it: (those
+    that nft cannot load, the others)."""
+    unloadable: list[str] = []
+    loadable: list[str] = []
+    for path in sorted(path for pattern in SAVED_FIREWALLS for path in folder.glob(pattern)):
+        try:
+            text = path.read_text(errors="replace")
+        except OSError:
+            continue
+        if f"table inet {table} " in text:
+            (unloadable if _UNLOADABLE in text else loadable).append(str(path))
+    return unloadable, loadable

@@ -1,0 +1,48 @@
+"""Which service may connect to which, as the kernel would decide, for calls that the proxy carries. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.host.safe_values import SafeValues
+from daemon.node.host.view import HostView
+from net.firewall.policy import TASK, Connection, Party, Policies, World
+from net.model import NetworkInfo
+from proto.objects_pb2 import Frontend
+
+
+class Reach:
+    def __init__(self, planner: str) -> None:
+        self.values = SafeValues(planner)
+        self.policies = Policies(())
+        self.networks: dict[str, NetworkInfo] = {}
+        self._versions: tuple[int, ...] = ()
+        self._parties: dict[tuple[str, str], Party] = {}
+
+    def follow(self, view: HostView) -> None:
+        """Also before services that may have changed are asked about."""
+        self._parties = {}
+        if self._versions != (versions := tuple(map(view.version, ("policy", "network", "tenant")))):
+            self._versions = versions
+            self.policies = Policies(
+                (self.values.policy(item.policy) for _, item in view.items_of("policy")),
+                (item.tenant.meta.name for _, item in view.items_of("tenant")),
+            )
+            self.networks = {
+                item.network.meta.id: self.values.network(item.network) for _, item in view.items_of("network")
+            }
+
+    def retry(self) -> None:
+        """Makes the next `follow` read policies and networks again."""
+        self._versions = ()
+
+    def allows(self, caller: Frontend, target: Frontend, port: int) -> bool:
+        """A TCP connection."""
+        connection = Connection(self._party(caller, "from"), self._party(target, "to"), "tcp", port)
+        return World(self.policies, self.networks).verdict(connection).allowed
+
+    def _party(self, service: Frontend, end: str) -> Party:
+        """Addresses of tasks only tell whether a task calls itself."""
+        if (key := (service.service_id, end)) not in self._parties:
+            self._parties[key] = Party(
+                TASK, end, service.service, self.values.frontend(service), tuple(service.networks)
+            )
+        return self._parties[key]

@@ -1,0 +1,46 @@
+"""What to tell the operator of a host that has lost its state or its identity. Pure. No step gives up a volume."""
+
+from __future__ import annotations
+
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity
+from proto.objects_pb2 import NODE_ROLE_VOTER
+from raft.status import RaftStatus
+
+EMPTY = "it has none of the cluster's state"
+_RESTORE = "run `fairway restore BACKUP --passphrase-file FILE` here, which keeps its volumes"
+_BEGIN_ANEW = "run `fairway leave --force` and `fairway init`, and deploy again: that says how to get the volumes back"
+
+
+def consensus_problem(status: RaftStatus, has_leader: bool) -> str:
+    """Why a voter takes no part; empty if it does, or is just being sent the state."""
+    return status.error or (EMPTY if status.lacks_state and not has_leader else "")
+
+
+def state_advice(status: RaftStatus, identity: Identity, view: HostView) -> str:
+    """Empty unless this voter lacks the cluster's state."""
+    if not status.lacks_state:
+        return ""
+    known = {node.meta.id for node in view.nodes if node.role == NODE_ROLE_VOTER}
+    if (known | {node.node_id for node in identity.membership.nodes}) - {identity.node_id}:
+        return (
+            "it fetches the state by itself when the other voters have a leader: start those that are down. If most "
+            f"voters have lost their state, run `fairway recover` on one that has not. If all have, {_RESTORE}"
+        )
+    rest = "`fairway recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
+    return f"no other voter has the state: {_RESTORE}. Without a backup, {rest}{_BEGIN_ANEW}"
+
+
+def with_advice(problem: str, advice: str) -> str:
+    return f"{problem}; {advice}" if problem and advice else problem
+
+
+def identity_advice(name: str, voter_address: str, was_alone: bool) -> str:
+    """`voter_address`: of another voter, if one is known. `was_alone`: it is known that there is none."""
+    if was_alone:
+        return f"it was the only voter: {_RESTORE}. Without a backup, {_BEGIN_ANEW}"
+    return (
+        f"to get back its node and its volumes, run `fairway token create --replace {name} -q` on a voter, and then "
+        f"`fairway join {voter_address or 'ADDRESS'} --token TOKEN` here. If no voter is left, {_RESTORE}. To give up "
+        "its cluster, run `fairway leave --force`"
+    )

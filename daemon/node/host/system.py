@@ -1,0 +1,186 @@
+"""The one way by which the daemon reads its host's operating system. Methods block unless they are async."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import platform
+import shutil
+import socket
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import trio
+
+from daemon.node.config.sections import Config
+from daemon.node.host import facts, updates
+from daemon.node.host import other_programs as neighbours
+from daemon.node.host.conditions import Readings
+from daemon.node.host.counters import HostCounters, read_host
+from daemon.node.host.description import describe_host
+from daemon.node.host.facts import Disk
+from daemon.node.host.listeners import HostListeners
+from daemon.node.host.other_programs import Neighbours
+from daemon.node.process.systemd import host_shuts_down
+from net import features as network_features
+from net.neighbours.filters import other_filters
+from net.neighbours.firewalls import in_the_way
+from net.neighbours.networks import HostNetwork, host_networks
+from net.overlay.address_conflict import interface_of, who_else_has
+from net.overlay.host_addresses import wait_addresses_changed
+from net.probes.observer import connection_count
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from runtime import features as runtime_features
+
+_MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/firmware/devicetree/base/serial-number")
+
+
+@dataclass(frozen=True)
+class Usage:
+    """A limit of 0 is unknown, or none."""
+
+    disks: list[Disk]
+    memory_available_bytes: int
+    memory_bytes: int
+    own_memory_bytes: int = 0
+    own_descriptors: int = 0
+    own_descriptors_max: int = 0
+    descriptors: int = 0
+    descriptors_max: int = 0
+    connections: int = 0
+    connections_max: int = 0
+
+
+@dataclass(frozen=True)
+class Survey:
+    """What the doctor asks about; the defaults are those of a healthy host."""
+
+    missing_features: tuple[str, ...] = ()
+    address_conflict: str = ""
+    address_missing: bool = False
+    filters: list[str] = field(default_factory=list)
+    filters_in_the_way: list[str] = field(default_factory=list)
+    neighbours: Neighbours = field(default_factory=Neighbours)
+    forwarding: bool = True
+    clock_unsynchronised: bool = False
+    restic_missing: bool = False
+    vulnerabilities: list[Finding] = field(default_factory=list)
+
+
+class System:
+    def __init__(self, config: Config) -> None:
+        self.containerd_folder = facts.CONTAINERD_FOLDER
+        self._config = config
+        self._prefix = config.network.interface_prefix
+
+    # ---- what the host is ----------------------------------------------------------------------------
+
+    def hostname(self) -> str:
+        return socket.gethostname()
+
+    def machine_id(self) -> str:
+        """Differs between copies of one image. Many copies share /etc/machine-id, but not their hardware's id."""
+        digest = hashlib.sha256()
+        for name in _MACHINE_IDS:
+            with contextlib.suppress(OSError):
+                digest.update(Path(name).read_bytes().strip().lower())
+        return digest.hexdigest()
+
+    def describe(self) -> objects.NodeDescription:
+        """Without what only a member knows: containerd's version, missing features, listeners."""
+        return describe_host(self._config)
+
+    async def missing_features(self, containerd_version: str) -> list[str]:
+        """What keeps the host from running any task."""
+        missing = await trio.to_thread.run_sync(network_features.check)
+        return missing + await runtime_features.check(containerd_version)
+
+    def containers_lack(self) -> tuple[str, ...]:
+        """What only some containers need, and the host does not have."""
+        return runtime_features.lacking(self._config.containerd.user_ids_first, self._config.storage.volumes_folder)
+
+    def networks(self) -> list[HostNetwork]:
+        return host_networks(self._prefix)
+
+    async def wait_addresses_changed(self, known: Sequence[str]) -> None:
+        await wait_addresses_changed(self._prefix, known)
+
+    async def shuts_down(self) -> bool:
+        return await host_shuts_down()
+
+    # ---- ports ---------------------------------------------------------------------------------------
+
+    def listeners(self) -> HostListeners:
+        """A new one, for one thread at a time."""
+        return HostListeners(self._config.containerd.cgroup_parent)
+
+    def own_ports_taken(self) -> tuple[str, ...]:
+        return neighbours.own_ports_taken(self._config)
+
+    def udp_port_owner(self, port: int) -> str:
+        return neighbours.udp_port_owner(self._config, port)
+
+    # ---- how it is doing -----------------------------------------------------------------------------
+
+    def statvfs(self, path: Path) -> os.statvfs_result:
+        return os.statvfs(path)
+
+    def write_error(self, folder: Path) -> str:
+        return facts.write_error(folder)
+
+    def pressure(self) -> Readings:
+        """Without file systems and containerd."""
+        return facts.pressure()
+
+    def disks(self, pool: str = "") -> list[Disk]:
+        """Of the pool with this name; without one, those that every host has."""
+        places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
+        return facts.disks(places if pool else facts.disk_places(self._config))
+
+    def usage(self, disks: bool = True) -> Usage:
+        """Without disks it cannot hang."""
+        return Usage(
+            self.disks() if disks else [],
+            *facts.memory_bytes(),
+            facts.process_memory_bytes(),
+            *facts.descriptors(),
+            *connection_count(),
+        )
+
+    def counters(self) -> HostCounters:
+        return read_host(self._config)
+
+    def survey(self, address: str, pools: Collection[str]) -> Survey:
+        """The host's address and the cluster's pools are empty on a host without a cluster."""
+        return Survey(
+            missing_features=tuple(network_features.check()),
+            address_conflict=who_else_has(address) if address else "",
+            address_missing=bool(address) and not interface_of(address)[0],
+            filters=other_filters(),
+            filters_in_the_way=in_the_way(self._prefix),
+            neighbours=neighbours.look(self._config, pools),
+            forwarding=facts.forwarding(),
+            clock_unsynchronised=facts.clock_unsynchronised(),
+            restic_missing=shutil.which("restic") is None,
+            vulnerabilities=facts.runtime_holes(),
+        )
+
+    def containerd_error(self) -> str:
+        return facts.containerd_error(self._config)
+
+    async def silent_upstreams(self, servers: Sequence[str]) -> list[str]:
+        return await facts.silent_upstreams(servers)
+
+    # ---- updates -------------------------------------------------------------------------------------
+
+    def packages_stamp(self) -> tuple[int, ...]:
+        return updates.packages_stamp()
+
+    def security_updates(self) -> list[str]:
+        return updates.security_updates()
+
+    def reboot_reasons(self) -> list[str]:
+        return updates.reboot_reasons(platform.release())

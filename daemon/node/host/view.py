@@ -1,0 +1,242 @@
+"""What this host knows of the cluster: the items of the leader's last state. saved_view.py keeps them on disk."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+
+from daemon.node.host.state_parts import OWN, follow_digests, kind_of, part_of
+from proto.alerts_pb2 import AlertRule
+from proto.host_pb2 import HostItem, HostState
+from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
+from storage.volumes import LocalVolume
+
+TOLD_KEYS_MAX = 8_192
+
+
+class HostView:
+    """Items by key; changed only by `apply`, `note_status` and `correct_endpoints`, on the main thread."""
+
+    def __init__(self) -> None:
+        self.revision = 0
+        self.complete = False  # a leader's complete state was seen since this daemon started
+        self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
+        self.digests: dict[str, int] = {}  # of its parts, for the next session (state_parts.py)
+        self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
+        self.position = 0  # for `told_since`
+        self._told: deque[str] = deque(maxlen=TOLD_KEYS_MAX)  # keys, the latest last
+        self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
+        self._versions: dict[str, int] = {}  # kind -> counts its changes
+        self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
+        self._is_ready: Callable[[Endpoint], bool] | None = None
+        self._as_told: dict[str, HostItem] = {}  # of the endpoints that are corrected, by key
+
+    def apply(self, state: HostState) -> set[str]:
+        """Takes in a state or a change; the kinds of item ("task", "endpoint", ...) that it touched."""
+        is_ready = self._is_ready
+        corrected = self.correct_endpoints(None)
+        touched = self._apply(state)
+        if self.correct_endpoints(is_ready) or corrected:
+            touched.add("endpoint")
+        return touched
+
+    @property
+    def corrects_endpoints(self) -> bool:
+        return self._is_ready is not None
+
+    def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
+        """From now on `is_ready` decides, which gets each endpoint as the leader told it; None: the leader's word holds
+        again. Whether any has changed."""
+        self._is_ready, changed = is_ready, set()
+        endpoints = self._items.get("endpoint", {})
+        for key in list(endpoints if is_ready is not None else self._as_told):
+            told = self._as_told.get(key, endpoints[key])
+            ready = is_ready(told.endpoint) if is_ready is not None else told.endpoint.ready
+            if ready == endpoints[key].endpoint.ready:
+                continue
+            changed.add(key)
+            if ready == told.endpoint.ready:
+                endpoints[key] = self._as_told.pop(key)
+            else:
+                self._as_told[key], endpoints[key] = told, HostItem(key=key, endpoint=told.endpoint)
+                endpoints[key].endpoint.ready = ready
+        if changed:
+            self._versions["endpoint"] = self.version("endpoint") + 1
+            self._note_told(changed)
+        return bool(changed)
+
+    def _apply(self, state: HostState) -> set[str]:
+        touched = set()
+        told = {item.key for item in state.put}.union(state.removed_keys)
+        if state.complete:
+            touched = self._drop_replaced(state)
+            self.complete = True
+            self.names_logs = state.names_logs
+        follow_digests(self.digests, state)
+        for item in state.put:
+            self._put(item)
+            touched.add(kind_of(item.key))
+        for key in state.removed_keys:
+            self._items.get(kind_of(key), {}).pop(key, None)
+            touched.add(kind_of(key))
+        for kind in touched:
+            self._versions[kind] = self.version(kind) + 1
+        self.revision = max(state.revision, self.revision) if not state.complete else state.revision
+        self._note_withdrawn(None if state.complete else told)
+        self._note_told(None if state.complete else told)
+        return touched
+
+    def _note_told(self, told: set[str] | None) -> None:
+        if told is None:
+            self.position += 1
+            self._told.clear()
+        else:
+            self.position += len(told)
+            self._told.extend(sorted(told))
+
+    def told_since(self, position: int, kind: str) -> list[str] | None:
+        """Keys of a kind that were put or removed since the view was at `position`; None where any may have been."""
+        if self.position - position > len(self._told):
+            return None
+        latest, prefix = islice(reversed(self._told), self.position - position), f"{kind}/"
+        return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
+
+    def _drop_replaced(self, state: HostState) -> set[str]:
+        """Before a complete state; returns the kinds of what was dropped."""
+        replaced, touched = {OWN, *state.digests}, set()
+        for kind, items in self._items.items():
+            kept = {key: item for key, item in items.items() if part_of(item) not in replaced} if state.resumed else {}
+            if len(kept) < len(items) or not state.resumed:
+                self._items[kind] = kept
+                touched.add(kind)
+        return touched
+
+    def _note_withdrawn(self, told: set[str] | None) -> None:
+        """`told`: keys of which the state said something; None: of all. What is told at once here may have reached
+        another host as two changes, the first of which made the endpoint ready: the last of them counts."""
+        tasks = {task.meta.id for task in self.tasks}
+        for task_id in tasks:
+            key = f"endpoint/{task_id}"
+            item = self.item(key)
+            if item is not None and item.endpoint.ready:
+                self._withdrawn_at.pop(task_id, None)
+            elif told is None or key in told or task_id not in self._withdrawn_at:
+                self._withdrawn_at[task_id] = self.revision
+        for task_id in self._withdrawn_at.keys() - tasks:
+            del self._withdrawn_at[task_id]
+
+    def note_status(self, task_id: str, status: TaskStatus) -> None:
+        """What this host itself knows of a task; the leader does not send it back."""
+        before = self.item(f"task/{task_id}")
+        if before is not None:
+            for watcher in self.status_watchers:
+                watcher(before.task, status)
+            after = HostItem(key=before.key, task=before.task)
+            after.task.status.CopyFrom(status)
+            self._put(after)
+            self._versions["task"] = self.version("task") + 1
+
+    def withdrawn_at(self, task_id: str) -> int | None:
+        """Revision from which on no balancer is told of the task; None while one may be."""
+        return self._withdrawn_at.get(task_id)
+
+    def _of(self, kind: str) -> Iterator[HostItem]:
+        return (item for _, item in self.items_of(kind))
+
+    def items_of(self, kind: str) -> Iterator[tuple[str, HostItem]]:
+        """(key, item) of one kind, in the order in which they came."""
+        return iter(self._items.get(kind, {}).items())
+
+    def count(self, kind: str) -> int:
+        return len(self._items.get(kind, ()))
+
+    def version(self, kind: str) -> int:
+        """Counts up with each change of an item of the kind."""
+        return self._versions.get(kind, 0)
+
+    def item(self, key: str) -> HostItem | None:
+        return self._items.get(kind_of(key), {}).get(key)
+
+    def _put(self, item: HostItem) -> None:
+        self._items.setdefault(kind_of(item.key), {})[item.key] = item
+
+    @property
+    def cluster(self) -> Cluster | None:
+        return next((item.cluster for item in self._of("cluster")), None)
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [item.node for item in self._of("node")]
+
+    def node(self, node_id: str) -> Node | None:
+        item = self.item(f"node/{node_id}")
+        return None if item is None else item.node
+
+    def frontend(self, service_id: str) -> Frontend | None:
+        item = self.item(f"frontend/{service_id}")
+        return None if item is None else item.frontend
+
+    def alert_rules(self, service_id: str) -> Sequence[AlertRule]:
+        item = self.item(f"alerts/{service_id}")
+        return () if item is None else item.alerts.rules
+
+    @property
+    def tasks(self) -> list[Task]:
+        return [item.task for item in self._of("task")]
+
+    def keeps_log(self, task_id: str) -> bool:
+        """Whether the cluster remembers a task that was assigned to this host."""
+        return self.item(f"log/{task_id}") is not None
+
+    @property
+    def volumes(self) -> list[Volume]:
+        return [item.volume for item in self._of("volume")]
+
+    def volume(self, volume_id: str) -> Volume | None:
+        item = self.item(f"volume/{volume_id}")
+        return None if item is None else item.volume
+
+    @property
+    def copies(self) -> list[Volume]:
+        """Volumes of other hosts that this one has a copy of."""
+        return [item.volume for item in self._of("copy")]
+
+    @property
+    def sought(self) -> list[Volume]:
+        """Volumes whose data the cluster is looking for; only their names and ids."""
+        return [item.volume for item in self._of("sought") if item.volume.HasField("search")]
+
+    @property
+    def used_volume_ids(self) -> set[str]:
+        """Of the folders in pools that are, or are about to be, volumes or copies of this host."""
+        known = [*self.volumes, *self.copies]
+        return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
+
+    @property
+    def kept_volume_ids(self) -> set[str]:
+        """Of all folders in pools that the cluster needs."""
+        return self.used_volume_ids | {item.volume.meta.id for item in self._of("sought")}
+
+    def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
+        """`kept_volume_ids`, and those of `folders` that could be missing data: a volume that was removed and created
+        again since a backup has another id."""
+        names = {(item.volume.app, item.volume.meta.name) for item in self._of("sought")}
+        return self.kept_volume_ids | {each.id for each in folders if (each.app, each.name) in names}
+
+    @property
+    def images(self) -> list[Image]:
+        return [item.image for item in self._of("image")]
+
+    def to_state(self) -> HostState:
+        """All of it as one complete state, with the endpoints as they were told."""
+        put = (self._as_told.get(key, item) for items in self._items.values() for key, item in items.items())
+        return HostState(
+            complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
+        )
+
+    def restore(self, *states: HostState) -> None:
+        """Starts from what was saved; a leader's complete state is still awaited."""
+        for state in states:
+            self.apply(state)
+        self.complete = False

@@ -1,0 +1,164 @@
+"""Sends the daemon's HTTP requests for webhooks, JWT keys and logins, within limits of time and size.
+
+Redirects are never followed. Image pulls have a client of their own, in runtime/registry/.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import logging
+import math
+import urllib.request
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import trio
+
+from daemon.node.outgoing import CONNECT_S_MAX, Guard, addresses_of, describe_failure, trust
+from spec.webhooks import port_of
+
+if TYPE_CHECKING:
+    import httpx
+
+for _name in ("httpx", "httpcore"):  # they log URLs
+    logging.getLogger(_name).setLevel(logging.WARNING)
+
+STATUS_S_MAX = 10.0  # until the status of the response has arrived
+
+
+@dataclass(frozen=True, kw_only=True)
+class Request:
+    """`headers` have their names in lower case. `ca_pem` is trusted instead of the host's certificate authorities.
+
+    With a `guard`, the request goes to the addresses that the guard allows. With `use_proxy`, it goes through the proxy
+    that the daemon's environment names; with both, only if no direct connection can be made.
+    """
+
+    url: str = field(repr=False)
+    method: str = "GET"
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    body: bytes = field(default=b"", repr=False)
+    ca_pem: str = ""
+    ca_option: str = "--ca"  # where the user sets `ca_pem`, for messages
+    guard: Guard | None = None
+    use_proxy: bool = False
+    response_bytes_max: int
+    response_s_max: float = math.inf  # for reading the body
+
+
+@dataclass(frozen=True)
+class Response:
+    """`body` is what arrived within the request's limits; `complete` is whether that is all of it."""
+
+    status: int
+    body: bytes = field(default=b"", repr=False)
+    complete: bool = True
+    retry_after: str = ""
+    problem: str = ""  # describes a status other than 2xx
+
+
+class BadUrl(ValueError):
+    """The URL cannot be used. The message does not quote it, since it may hold a secret."""
+
+
+class NoResponse(OSError):
+    """The server could not be reached, or did not answer in time. `reason` is the error that began the failure."""
+
+    def __init__(self, message: str, reason: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+async def send(request: Request) -> Response:
+    """Makes one attempt. Raises BadUrl, AddressRefused or NoResponse."""
+    await trio.to_thread.run_sync(importlib.import_module, "httpx")  # megabytes that most hosts never need
+    import httpx
+
+    from runtime.registry.connection_errors import reason
+
+    try:
+        target = httpx.URL(request.url)
+        target.host.encode("idna")
+    except (httpx.InvalidURL, UnicodeError):
+        raise BadUrl("the URL cannot be used") from None
+    try:
+        with trio.fail_after(STATUS_S_MAX) as deadline:
+            async with _opened(request, target) as response:
+                deadline.deadline += 2 * request.response_s_max
+                return await _read(request, response, target.host)
+    except (trio.TooSlowError, httpx.TimeoutException) as error:
+        raise NoResponse(f"{target.host} does not answer within {STATUS_S_MAX:.0f} s", "no answer") from error
+    except (
+        OSError,
+        httpx.HTTPError,
+        httpx.InvalidURL,
+        ValueError,
+        ImportError,
+    ) as error:  # last three: a bad proxy URL
+        raise NoResponse(describe_failure(target.host, error, request.ca_option), reason(error)) from error
+
+
+async def _routes(request: Request, target: httpx.URL) -> list[str]:
+    """Returns the addresses to try in turn. An empty one stands for the URL's name, and so for the proxy."""
+    if request.guard is None:
+        return [""]
+    proxies = urllib.request.getproxies() if request.use_proxy else {}
+    has_proxy = bool(proxies.keys() & {target.scheme, "all"}) and not urllib.request.proxy_bypass(target.host)
+    try:
+        addresses = await addresses_of(target.raw_host.decode(), port_of(request.url), request.guard)
+    except OSError:
+        if not has_proxy:
+            raise
+        return [""]  # behind a proxy, hosts often cannot resolve outside names
+    return [*addresses, ""] if has_proxy else addresses
+
+
+@contextlib.asynccontextmanager
+async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Response]:
+    import httpx
+
+    routes = await _routes(request, target)
+    verify = await trio.to_thread.run_sync(trust, request.ca_pem)
+    headers = {"host": target.netloc.decode(), "user-agent": "fairway", "accept-encoding": "identity"}
+    headers = {name.title(): value for name, value in {**headers, **request.headers}.items()}
+    for address in routes:
+        is_last = address == routes[-1]
+        async with httpx.AsyncClient(verify=verify, trust_env=request.use_proxy and not address) as client:
+            prepared = client.build_request(
+                request.method,
+                target.copy_with(host=address) if address else target,
+                content=request.body,
+                headers=headers,
+                timeout=httpx.Timeout(None, connect=None if is_last else CONNECT_S_MAX),
+                extensions={"sni_hostname": target.host} if address else {},
+            )
+            try:
+                response = await client.send(prepared, stream=True)
+            except (httpx.ConnectError, httpx.ConnectTimeout):
+                if is_last:
+                    raise
+                continue
+            yield response
+            await response.aclose()
+            return
+
+
+async def _read(request: Request, response: httpx.Response, host: str) -> Response:
+    import httpx
+
+    body, complete = bytearray(), False
+    with trio.move_on_after(request.response_s_max) as reading, contextlib.suppress(OSError, httpx.HTTPError):
+        async for piece in response.aiter_raw():
+            body += piece
+            if len(body) > request.response_bytes_max:
+                reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
+        complete = len(body) <= request.response_bytes_max
+    status, problem = response.status_code, ""
+    if response.is_redirect:
+        problem = f"{host} redirects (status {status}), which is not followed; use the URL that it names"
+    elif not response.is_success:
+        problem = f"{host} answers with status {status}"
+    retry_after = response.headers.get("retry-after", "")
+    return Response(status, bytes(body[: request.response_bytes_max]), complete, retry_after, problem)

@@ -1,0 +1,75 @@
+"""Address pools that hide nothing: which are free on a host, and what a pool would cut off. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from ipaddress import IPv4Network
+from typing import Protocol
+
+from daemon.node.errors import Kind, Refused
+
+HOST_POOL, VIP_POOL = "10.112.0.0/13", "10.120.0.0/16"
+# The defaults first. Kubernetes' usual ranges (10.96.0.0/12 and 10.244.0.0/16) come late: not all of them have routes.
+_TENS = (112, 176, 192, 208, 160, 144, 128, 80, 64, 48, 32, 16, 224, 0, 96, 240)
+CANDIDATES = (
+    *((IPv4Network(f"10.{second}.0.0/13"), IPv4Network(f"10.{second + 8}.0.0/16")) for second in _TENS),
+    (IPv4Network("172.24.0.0/13"), IPv4Network("172.16.0.0/16")),
+    (IPv4Network("172.16.0.0/13"), IPv4Network("172.31.0.0/16")),
+    *((IPv4Network(f"100.{second}.0.0/13"), IPv4Network(f"100.{second + 8}.0.0/16")) for second in (96, 112, 80, 64)),
+)
+
+
+class Reached(Protocol):
+    """A network that a host reaches, and the interface that leads there."""
+
+    @property
+    def cidr(self) -> str: ...
+    @property
+    def device(self) -> str: ...
+
+
+def free_pools(host_pool: str, vip_pool: str, reached: Collection[Reached], address: str) -> tuple[str, str]:
+    """(host pool, VIP pool): what was chosen, and for what is empty the first that neither a route of the host nor its
+    own address meets. Raises Refused where there is none."""
+    taken = [IPv4Network(each.cidr) for each in reached]
+    if ":" not in address:
+        taken.append(IPv4Network(address))
+    taken += [IPv4Network(pool) for pool in (host_pool, vip_pool) if pool]
+    for host, vip in CANDIDATES:
+        wanted = ([] if host_pool else [host]) + ([] if vip_pool else [vip])
+        if not any(pool.overlaps(other) for pool in wanted for other in taken):
+            return host_pool or str(host), vip_pool or str(vip)
+    raise Refused(
+        "this host has routes to all private networks that Fairway would take for tasks and services: name two that "
+        "nobody uses, with --address-pool and --vip-pool",
+        Kind.NOT_POSSIBLE,
+    )
+
+
+def cut_off(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
+    """(network, pool) of networks within a pool: the host would not reach them any more."""
+    for each, pool in _meeting(pools, reached):
+        if IPv4Network(each.cidr).subnet_of(pool):
+            yield each, str(pool)
+
+
+def partly_hidden(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
+    """(network, pool) of larger networks: the host would not reach the part that the pool covers."""
+    for each, pool in _meeting(pools, reached):
+        if not IPv4Network(each.cidr).subnet_of(pool):
+            yield each, str(pool)
+
+
+def network_text(network: Reached) -> str:
+    """ "10.1.0.0/16 (eth1)" """
+    return f"{network.cidr} ({network.device})" if network.device else network.cidr
+
+
+def _meeting(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, IPv4Network]]:
+    known = [IPv4Network(pool) for pool in pools if pool]
+    for each in reached:
+        network = IPv4Network(each.cidr)
+        for pool in known:
+            if network.overlaps(pool):
+                yield each, pool
+                break

@@ -1,0 +1,106 @@
+"""Which client certificates can be renewed, for how long, and when; and which keys their accounts have. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cryptography import x509
+
+from daemon.node.identity.certificates import (
+    OPERATOR_LIFETIME_DAYS,
+    PeerIdentity,
+    PeerKind,
+    check_issued_by,
+    validity_unix_ms,
+)
+from daemon.node.identity.keys import PublicKey, public_key_sha256
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
+from proto.contexts_pb2 import RecordAdminRequest
+from proto.objects_pb2 import Meta
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+DAY_MS = 86_400_000
+RENEW_EVERY_MS = 30 * DAY_MS  # early, so that a context survives eleven months without use
+GAIN_MS_MIN = 60_000
+KEYS_MAX = 16
+
+
+def renewed_end_unix_ms(account: Account | None, now_unix_ms: int) -> int | None:
+    """When a certificate that is renewed now would expire. None: the holder must present a token or log in again.
+
+    `account` is None for an operator that has none."""
+    if account is not None and account.kind not in (Account.KIND_USER, Account.KIND_OPERATOR):
+        return None
+    end_unix_ms = now_unix_ms + OPERATOR_LIFETIME_DAYS * DAY_MS
+    return min(end_unix_ms, account.expires_unix_ms) if account is not None and account.expires_unix_ms else end_unix_ms
+
+
+def is_due(certificate: x509.Certificate, signer: x509.Certificate, new_end_unix_ms: int, now_unix_ms: int) -> bool:
+    """`signer`: the CA that signs new certificates."""
+    try:
+        check_issued_by(certificate, signer, now_unix_ms)
+    except ValueError:
+        return True
+    end_unix_ms = validity_unix_ms(certificate)[1]
+    gain_ms = new_end_unix_ms - end_unix_ms
+    return gain_ms > RENEW_EVERY_MS or (gain_ms > GAIN_MS_MIN and end_unix_ms - now_unix_ms < RENEW_EVERY_MS)
+
+
+def account_of(store: Store, peer: PeerIdentity) -> Account | None:
+    if peer.kind is PeerKind.ACCOUNT:
+        return store.get(Account, peer.name)
+    account = store.table(Account).unique("name", peer.name)
+    return account if account is not None and account.kind == Account.KIND_OPERATOR else None
+
+
+def knows_key(account: Account, key: PublicKey) -> bool:
+    """Whether the cluster itself certified `key`, which a stolen CA cannot fake."""
+    return public_key_sha256(key) in (account.public_key_sha256, *account.renewed_keys_sha256)
+
+
+def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
+    """Whether a renewal would put a key on record, as a rotation of the CA needs: that of the first operator, of one
+    whose voter was lost too early, or any that is newer than a restored backup."""
+    if level_of(store) < ACCESS_LEVEL:
+        return False
+    if (account := account_of(store, peer)) is not None:
+        return not knows_key(account, key)
+    return peer.kind is PeerKind.OPERATOR and store.table(Account).unique("name", peer.name) is None
+
+
+def plan_new_key(store: Store, peer: PeerIdentity, key: PublicKey, new_id: Callable[[], str]) -> TransactionBuilder:
+    if peer.kind is PeerKind.OPERATOR and level_of(store) >= ACCESS_LEVEL:
+        return plan_admin(store, RecordAdminRequest(name=peer.name, public_key_sha256=public_key_sha256(key)), new_id)
+    if (account := account_of(store, peer)) is None:
+        return TransactionBuilder()
+    account = _with_key(account, public_key_sha256(key))
+    if account.invitation_expires_unix_ms:  # it was accepted after the backup that this state comes from
+        account.public_key_sha256, account.invitation_expires_unix_ms = public_key_sha256(key), 0
+    return TransactionBuilder().put(account)
+
+
+def plan_admin(store: Store, admin: RecordAdminRequest, new_id: Callable[[], str]) -> TransactionBuilder:
+    """Creates or completes an operator's account. One that was revoked stays so."""
+    before = store.table(Account).unique("name", admin.name)
+    if before is not None and before.kind != Account.KIND_OPERATOR:
+        return TransactionBuilder()
+    first = Account(
+        meta=Meta(id=new_id(), name=admin.name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)]
+    )
+    account = _with_key(before or first, admin.public_key_sha256)
+    if not account.issued_on:
+        account.issued_on, account.issued_unix_ms = admin.issued_on, admin.issued_unix_ms
+    if before is None:
+        return TransactionBuilder().create(account)
+    return TransactionBuilder().put(account) if account != before else TransactionBuilder()
+
+
+def _with_key(account: Account, key_sha256: bytes) -> Account:
+    changed = Account()
+    changed.CopyFrom(account)
+    if key_sha256 and key_sha256 not in changed.renewed_keys_sha256:
+        changed.renewed_keys_sha256[:] = [*account.renewed_keys_sha256, key_sha256][-KEYS_MAX:]
+    return changed

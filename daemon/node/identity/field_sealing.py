@@ -1,0 +1,36 @@
+"""The secret fields of stored objects (raft/schema.py), sealed under the cluster key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from google.protobuf.message import Message
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.file_sealing import required_key
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.sealing import SealBroken, seal, unseal
+from raft.schema import kind_of_message, meta_of
+
+
+def seal_fields(identity: Identity, stored: Message) -> None:
+    """Seals in place what is in the clear. Raises Refused on a host without the cluster key."""
+    for name in kind_of_message(type(stored)).secret:
+        if plain := getattr(stored, name):
+            context = field_context(identity.cluster_id, stored, name)
+            setattr(stored, name, seal(required_key(identity.cluster_key), plain, context))
+
+
+def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
+    """What is in a sealed field; empty where nothing is. Raises Refused where this host cannot open it."""
+    sealed = getattr(stored, name)
+    context = field_context(identity.cluster_id, stored, name)
+    try:
+        return unseal(required_key(identity.cluster_key), sealed, context) if sealed else b""
+    except SealBroken as error:
+        raise Refused(f"{name} of {stored.meta.name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
+
+
+def field_context(cluster_id: str, stored: Message, name: str) -> str:
+    """No field opens in the place of another."""
+    return f"fairway/{kind_of_message(type(stored)).table}/{cluster_id}/{meta_of(stored).id}/{name}"

@@ -1,0 +1,69 @@
+"""Secrets as the store keeps them: sealed under the cluster key. Configs are kept as they are."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.sealing import SealBroken, keys_in, seal, unseal
+from proto import objects_pb2 as objects
+
+CONTEXT = "fairway/secret"
+FINGERPRINT_BYTES = 32
+_FINGERPRINT_LABEL = b"fairway/secret-fingerprint"
+
+
+def prepared(
+    kind: objects.FileKind.ValueType,
+    tenant: str,
+    name: str,
+    content: bytes,
+    cluster_id: str,
+    cluster_key: bytes | None,
+) -> objects.TaskFile:
+    """The file as it may be stored, still without id and version: nothing of a secret is in it in the clear. Raises
+    Refused on a host without the cluster key.
+
+    During a rotation it has a fingerprint under each key, of which only the first is to be stored."""
+    file = objects.TaskFile(kind=kind, size_bytes=len(content))
+    file.meta.name, file.meta.tenant, file.meta.format = name, tenant, 1
+    if kind != objects.FILE_KIND_SECRET:
+        file.content = content
+        return file
+    key = required_key(cluster_key)
+    file.sealed = seal(key, content, file_context(cluster_id, file))
+    file.fingerprint = b"".join(fingerprint(each, file_context(cluster_id, file), content) for each in keys_in(key))
+    return file
+
+
+def content_of(file: objects.TaskFile, cluster_id: str, cluster_key: bytes | None) -> bytes:
+    """What is in it, in the clear. Raises Refused on a host without the cluster key, or with a wrong one."""
+    if file.kind != objects.FILE_KIND_SECRET:
+        return file.content
+    try:
+        return unseal(required_key(cluster_key), file.sealed, file_context(cluster_id, file))
+    except SealBroken as error:
+        raise Refused(f"secret {file.meta.name} cannot be opened on this host: {error}", Kind.NOT_POSSIBLE) from error
+
+
+def same_content(stored: objects.TaskFile, new: objects.TaskFile) -> bool:
+    """Whether two versions hold the same, told without opening them."""
+    fingerprints = new.fingerprint[:FINGERPRINT_BYTES], new.fingerprint[-FINGERPRINT_BYTES:]
+    return (stored.content, stored.size_bytes) == (new.content, new.size_bytes) and stored.fingerprint in fingerprints
+
+
+def required_key(cluster_key: bytes | None) -> bytes:
+    if cluster_key is None:
+        raise Refused("this host has no cluster key: only voters seal and open secrets", Kind.NOT_POSSIBLE)
+    return cluster_key
+
+
+def fingerprint(cluster_key: bytes, context: str, content: bytes) -> bytes:
+    """HMAC-SHA-256 (RFC 2104) with a key of its own: what is short cannot be guessed without that."""
+    key = hmac.digest(cluster_key, _FINGERPRINT_LABEL, hashlib.sha256)
+    return hmac.digest(key, context.encode() + b"\0" + content, hashlib.sha256)
+
+
+def file_context(cluster_id: str, file: objects.TaskFile) -> str:
+    return f"{CONTEXT}/{cluster_id}/{file.meta.tenant}/{file.meta.name}"

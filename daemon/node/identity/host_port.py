@@ -1,0 +1,25 @@
+"""Addresses with ports, as people write them."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from proto.objects_pb2 import NODE_ROLE_VOTER, Node
+from proto.rules.addresses import place_text, split_place
+from raft.store import Store
+
+
+def parse_place(text: str, default_port: int) -> tuple[str, int]:
+    """As `split_place`. Raises Refused."""
+    try:
+        return split_place(text, default_port)
+    except ValueError as error:
+        raise Refused(str(error)) from None
+
+
+def voter_addresses(store: Store) -> list[str]:
+    """host:port of the API of each voter, for clients."""
+    voters = (node for node in store.table(Node) if node.role == NODE_ROLE_VOTER)
+    return [
+        place_text(node.public_address or node.address, node.api_port)
+        for node in sorted(voters, key=lambda node: node.meta.name)
+    ]

@@ -1,0 +1,266 @@
+"""Who this host is: key, certificate, the cluster's CA and key, and whom to talk to after a restart.
+
+Files of the folder: node.key, cluster.key (voters) and cluster.json with mode 0600, node.crt, ca.crt.
+During a rotation, ca.crt holds two CAs and cluster.key two keys.
+cluster.json is written last: without it the host belongs to no cluster. `spare` has a copy of all five.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from cryptography import x509
+
+from daemon.node.identity import certificates, keys, spare
+from proto.formats.authorities import issuer_among
+from proto.process import durable
+
+KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
+_FORMAT = 1
+KEY_FILE, CERTIFICATE_FILE, CA_FILE = "node.key", "node.crt", "ca.crt"
+CLUSTER_KEY_FILE, CLUSTER_FILE = "cluster.key", "cluster.json"
+FILE_MODES = {KEY_FILE: 0o600, CERTIFICATE_FILE: 0o644, CA_FILE: 0o644, CLUSTER_KEY_FILE: 0o600, CLUSTER_FILE: 0o600}
+ROSTER_FILE = "roster.pb"  # see daemon/network/sites/roster.py
+
+
+class IdentityBroken(ValueError):
+    """The folder holds an identity that cannot be used."""
+
+
+@dataclass(frozen=True)
+class KnownNode:
+    """A voter to reconnect to."""
+
+    node_id: str
+    name: str
+    address: str
+    api_port: int
+    raft_port: int
+    join_port: int
+
+
+@dataclass(frozen=True)
+class Membership:
+    """What cluster.json holds."""
+
+    cluster_id: str
+    cluster_name: str
+    node_id: str
+    node_name: str
+    voter: bool  # raft runs here (whether the host has a vote, the log says)
+    address: str  # underlay address that this host was joined with
+    nodes: tuple[KnownNode, ...] = ()
+
+
+class Identity:
+    """The identity of a host that belongs to a cluster.
+
+    Each method that changes it replaces one file, and is durable when it returns. TLS contexts and credentials
+    are in daemon/node/identity/tls.py.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        membership: Membership,
+        key: keys.PrivateKey,
+        certificate: x509.Certificate,
+        ca_pem: bytes,
+        cluster_key: bytes | None,
+    ) -> None:
+        """`ca_pem`: the CAs to trust, oldest first. Raises ValueError where the parts do not belong together."""
+        if membership.voter != (cluster_key is not None):
+            raise ValueError("a voter has the cluster's key, and nobody else has")
+        self.folder = folder
+        self.membership = membership
+        self.key = key
+        self.authorities = x509.load_pem_x509_certificates(ca_pem)
+        self.ca_pem = ca_pem
+        self.cluster_key = cluster_key
+        self._require_own(certificate)
+        self.certificate = certificate
+        self.generation = 0  # counts changes of the certificate and the CAs since the daemon started
+        self._sparing = threading.Lock()  # `remember` runs in a thread
+
+    @property
+    def cluster_id(self) -> str:
+        return self.membership.cluster_id
+
+    @property
+    def node_id(self) -> str:
+        return self.membership.node_id
+
+    @property
+    def key_path(self) -> Path:
+        return self.folder / KEY_FILE
+
+    @property
+    def certificate_path(self) -> Path:
+        return self.folder / CERTIFICATE_FILE
+
+    @property
+    def ca_certificate(self) -> x509.Certificate:
+        """The newest."""
+        return self.authorities[-1]
+
+    def issuer_of(self, certificate: x509.Certificate) -> x509.Certificate | None:
+        """None: no CA that is trusted now."""
+        return issuer_among(certificate, self.authorities)
+
+    @classmethod
+    def load(cls, folder: Path) -> Identity | None:
+        """The identity in `folder`; None where the host belongs to no cluster. Raises IdentityBroken."""
+        try:
+            membership = _membership_from((folder / CLUSTER_FILE).read_bytes())
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, TypeError, KeyError) as error:
+            raise IdentityBroken(f"{folder / CLUSTER_FILE} cannot be read: {error}") from error
+        try:
+            cluster_key = (folder / CLUSTER_KEY_FILE).read_bytes() if membership.voter else None
+            return cls(
+                folder,
+                membership,
+                keys.load_private_key((folder / KEY_FILE).read_bytes()),
+                certificates.load_certificate((folder / CERTIFICATE_FILE).read_bytes()),
+                (folder / CA_FILE).read_bytes(),
+                cluster_key,
+            )
+        except (OSError, ValueError) as error:
+            raise IdentityBroken(f"the identity in {folder} is damaged: {error}") from error
+
+    def write_keys(self) -> None:
+        """Writes all but cluster.json: enough for TLS, but the host belongs to no cluster yet.
+
+        Raises OSError. The first host of a cluster calls `save` once its first transaction is durable.
+        """
+        _prepare_folder(self.folder)
+        (self.folder / spare.FILE).unlink(missing_ok=True)  # it would undo a save that is cut short
+        durable.write(self.key_path, keys.private_key_pem(self.key), 0o600)
+        durable.write(self.certificate_path, certificates.certificate_pem(self.certificate), 0o644)
+        durable.write(self.folder / CA_FILE, self.ca_pem, 0o644)
+        if self.cluster_key is not None:
+            durable.write(self.folder / CLUSTER_KEY_FILE, self.cluster_key, 0o600)
+
+    def save(self) -> None:
+        """Writes everything; when it returns, the host belongs to the cluster. Raises OSError."""
+        self.write_keys()
+        self._write_membership(self.membership)
+        self.keep_spare()
+
+    def keep_spare(self) -> None:
+        """See daemon/node/identity/spare.py. From memory, since the files may have been damaged since they were read."""
+        with self._sparing:
+            files = {
+                KEY_FILE: keys.private_key_pem(self.key),
+                CERTIFICATE_FILE: certificates.certificate_pem(self.certificate),
+                CA_FILE: self.ca_pem,
+                CLUSTER_KEY_FILE: self.cluster_key,
+                CLUSTER_FILE: _membership_json(self.membership),
+            }
+            spare.write(self.folder, {name: content for name, content in files.items() if content is not None})
+
+    def renew(self, certificate_pem: bytes, now_unix_ms: int) -> None:
+        """Swaps in a new certificate for the same key; the next TLS handshake uses it.
+
+        Raises ValueError (the old one stays): another key, CA, cluster or node, or not valid now.
+        Raises OSError where it cannot be written.
+        """
+        certificate = certificates.load_certificate(certificate_pem)
+        certificates.check_issued_by(certificate, self.issuer_of(certificate) or self.ca_certificate, now_unix_ms)
+        self._require_own(certificate)
+        # The key never changes, so that one rename is the whole swap.
+        durable.write(self.certificate_path, certificate_pem, 0o644)
+        self.certificate = certificate
+        self.generation += 1
+        self.keep_spare()
+
+    def trust(self, ca_pem: bytes) -> None:
+        """From the next handshake on, even if the file cannot be written. Raises ValueError, OSError."""
+        self.authorities, self.ca_pem = x509.load_pem_x509_certificates(ca_pem), ca_pem
+        self.generation += 1
+        durable.write(self.folder / CA_FILE, ca_pem, 0o644)
+        self.keep_spare()
+
+    def use_cluster_key(self, cluster_key: bytes) -> None:
+        """At once, even if the file cannot be written. Raises OSError."""
+        self.cluster_key = cluster_key
+        durable.write(self.folder / CLUSTER_KEY_FILE, cluster_key, 0o600)
+        self.keep_spare()
+
+    def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:
+        """Keeps the places of voters (at most KNOWN_NODES_MAX) and the host's name. Raises OSError."""
+        current = self.membership
+        changed = Membership(
+            current.cluster_id,
+            current.cluster_name,
+            current.node_id,
+            current.node_name if node_name is None else node_name,
+            current.voter,
+            current.address,
+            tuple(nodes[:KNOWN_NODES_MAX]),
+        )
+        if changed != current:
+            self._write_membership(changed)
+            self.membership = changed
+            self.keep_spare()
+
+    def forget(self) -> None:
+        """The host leaves its cluster: certificates and keys are removed, the spare and cluster.json first."""
+        for name in (spare.FILE, CLUSTER_FILE, CLUSTER_KEY_FILE, CERTIFICATE_FILE, CA_FILE, KEY_FILE, ROSTER_FILE):
+            (self.folder / name).unlink(missing_ok=True)
+        durable.sync(self.folder)
+
+    def _require_own(self, certificate: x509.Certificate) -> None:
+        peer = certificates.parse_peer(certificates.certificate_der(certificate), self.cluster_id)
+        if peer != certificates.PeerIdentity(certificates.PeerKind.NODE, self.node_id):
+            raise ValueError(f"the certificate is for {peer.actor}, not for node/{self.node_id}")
+        if certificate.public_key() != self.key.public_key():
+            raise ValueError("the certificate is for another key than this host's")
+
+    def _write_membership(self, membership: Membership) -> None:
+        durable.write(self.folder / CLUSTER_FILE, _membership_json(membership), 0o600)
+
+
+def load_or_create_key(folder: Path) -> keys.PrivateKey:
+    """The host's key for joining; one that an earlier attempt left is taken, so the id stays.
+
+    Raises IdentityBroken where there is a key that cannot be read, and OSError.
+    """
+    path = folder / KEY_FILE
+    try:
+        return keys.load_private_key(path.read_bytes())
+    except FileNotFoundError:
+        pass
+    except ValueError as error:
+        raise IdentityBroken(f"{path} is damaged: {error}. Remove it; the host then gets a new id.") from error
+    key = keys.new_private_key()
+    _prepare_folder(folder)
+    durable.write(path, keys.private_key_pem(key), 0o600)
+    return key
+
+
+def forget_key(folder: Path) -> None:
+    """Of a host that is in no cluster: its next attempt to join is that of a new node. Raises OSError."""
+    (folder / KEY_FILE).unlink(missing_ok=True)
+
+
+def _prepare_folder(folder: Path) -> None:
+    durable.make_folder(folder, 0o700)
+    folder.chmod(0o700)
+
+
+def _membership_json(membership: Membership) -> bytes:
+    return json.dumps({"format": _FORMAT, **asdict(membership)}, indent=2).encode() + b"\n"
+
+
+def _membership_from(data: bytes) -> Membership:
+    document = json.loads(data)
+    if not isinstance(document, dict) or document.pop("format", None) != _FORMAT:
+        raise ValueError("it was written by another version of Fairway")
+    document["nodes"] = tuple(KnownNode(**node) for node in document.get("nodes", ()))
+    return Membership(**document)

@@ -1,0 +1,50 @@
+"""A new cluster key travels in the log, encrypted for each voter to that voter's own key.
+
+ECDH with a one-time key on P-256, HKDF-SHA-256 (RFC 5869), then the AES-256-GCM of sealing.py.
+"""
+
+from __future__ import annotations
+
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from daemon.node.identity.file_sealing import required_key
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import PrivateKey, PublicKey, new_private_key, require_p256
+from daemon.node.identity.sealing import KEY_BYTES, seal, unseal
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+_CONTEXT = "fairway/wrapped-cluster-key"
+_POINT_BYTES = 33
+
+
+def public_key_der(key: PublicKey) -> bytes:
+    return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def wrap(cluster_key: bytes, node: objects.Node) -> bytes:
+    """For Node.wrapped_cluster_key. Raises ValueError where the node's public key is not stored."""
+    recipient, once = require_p256(serialization.load_der_public_key(node.public_key)), new_private_key()
+    point = once.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
+    return point + seal(_agreed(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
+
+
+def unwrap(node: objects.Node, key: PrivateKey) -> bytes:
+    """Raises ValueError."""
+    point, sealed = node.wrapped_cluster_key[:_POINT_BYTES], node.wrapped_cluster_key[_POINT_BYTES:]
+    sender = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
+    return unseal(_agreed(key, sender, point), sealed, f"{_CONTEXT}/{node.meta.id}")
+
+
+def cluster_key_for(store: Store, identity: Identity) -> bytes:
+    """The key that opens this very state; the identity follows it a moment later. Raises Refused on a worker."""
+    node = store.get(objects.Node, identity.node_id)
+    if node is not None and node.wrapped_cluster_key:
+        return unwrap(node, identity.key)
+    return required_key(identity.cluster_key)
+
+
+def _agreed(own: PrivateKey, other: PublicKey, point: bytes) -> bytes:
+    return HKDF(hashes.SHA256(), KEY_BYTES, point, _CONTEXT.encode()).derive(own.exchange(ec.ECDH(), other))

@@ -1,0 +1,64 @@
+"""Admins whose certificates this host has signed, kept on disk until the cluster has recorded them."""
+
+from __future__ import annotations
+
+import logging
+import re
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import PublicKey, public_key_sha256
+from daemon.node.ids import new_id
+from proto.contexts_pb2 import RecordAdminRequest
+from proto.process import durable
+
+logger = logging.getLogger(__name__)
+
+LABEL_CHARACTERS_MAX = 40
+_SUFFIX_CHARACTERS = 6
+
+
+def admin_name(label: str) -> str:
+    """Has a random suffix, so that it is unique without asking a leader."""
+    words = re.findall(r"[a-z0-9]+", label.lower()[:LABEL_CHARACTERS_MAX])
+    return "-".join(("admin", *words, new_id()[-_SUFFIX_CHARACTERS:]))
+
+
+def remember(identity: Identity, name: str, key: PublicKey, now_unix_ms: int) -> RecordAdminRequest:
+    """A full disk must not lock root out. The admin is then recorded when it is first used."""
+    admin = RecordAdminRequest(
+        name=name,
+        issued_on=identity.membership.node_name,
+        issued_unix_ms=now_unix_ms,
+        public_key_sha256=public_key_sha256(key),
+    )
+    logger.info("issued a certificate for operator/%s", admin.name)
+    try:
+        durable.make_folder(_folder(identity), 0o700)
+        durable.write(_folder(identity) / admin.name, admin.SerializeToString())
+    except OSError as error:
+        logger.warning("cannot remember operator/%s: %s", admin.name, error)
+    return admin
+
+
+def unrecorded(identity: Identity) -> list[RecordAdminRequest]:
+    found = []
+    for path in sorted(_folder(identity).glob("admin-*")):
+        try:
+            found.append(RecordAdminRequest.FromString(path.read_bytes()))
+        except FileNotFoundError:
+            continue
+        except (OSError, DecodeError):
+            found.append(RecordAdminRequest())
+        found[-1].name = path.name
+    return found
+
+
+def forget(identity: Identity, name: str) -> None:
+    (_folder(identity) / name).unlink(missing_ok=True)
+
+
+def _folder(identity: Identity) -> Path:
+    return identity.folder / f"new-admins-{identity.cluster_id}"

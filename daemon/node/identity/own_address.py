@@ -1,0 +1,43 @@
+"""The address that other hosts most likely reach this one by: that of the default route's interface."""
+
+from __future__ import annotations
+
+import ipaddress
+import itertools
+from collections.abc import Iterable
+
+from daemon.node.errors import Kind, Refused
+from proto.process.sockets import Sockets
+
+# Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
+_ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
+OTHERS_MAX = 8  # hosts whose routes are looked up; one that can be reached does
+
+
+def own_address(sockets: Sockets) -> str:
+    """The source address that the kernel would choose for the outside. Raises Refused where it has none."""
+    for version in (4, 6):
+        address = sockets.address_towards(_ANYWHERE[version])
+        if address is not None:
+            return address
+    raise Refused(
+        "this host has no default route, so its address cannot be found out; give the address that other "
+        "hosts reach it by: --address ADDRESS, or advertise_address in [host] of the configuration",
+        Kind.NOT_POSSIBLE,
+    )
+
+
+def present_address(sockets: Sockets, configured: str, joined: str, others: Iterable[str] = ()) -> str:
+    """The address that this host has now: the configured one, else the one it joined with while it is still
+    its own, else the one that packets to the other hosts leave from (`others`: their addresses), else that of the
+    default route. A host may change its address; its node id stays, and so does the family that the cluster's hosts
+    reach each other by."""
+    if configured:
+        return configured
+    if joined and sockets.is_own_address(joined):
+        return joined
+    versions = (ipaddress.ip_address(joined).version,) if joined else (4, 6)
+    places = [*itertools.islice(others, OTHERS_MAX), *(_ANYWHERE[version] for version in versions)]
+    found = map(sockets.address_towards, places)
+    # Without a route now: better the old one than none.
+    return next((each for each in found if each and ipaddress.ip_address(each).version in versions), joined)

@@ -1,0 +1,78 @@
+"""Puts damaged files of an identity back from its spare, when the daemon starts. All of it blocks.
+
+Older builds change the files and leave the spare as it is. So files that make a sound identity count, whatever the
+spare says, and a spare counts only if it shares the key, the certificate or the membership with them.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from daemon.node.identity import spare
+from daemon.node.identity.identity import (
+    CERTIFICATE_FILE,
+    CLUSTER_FILE,
+    CLUSTER_KEY_FILE,
+    FILE_MODES,
+    KEY_FILE,
+    Identity,
+    IdentityBroken,
+)
+from daemon.node.identity.sealing import KEY_BYTES
+from proto.process import damaged, durable
+
+logger = logging.getLogger(__name__)
+
+
+def load_mended(folder: Path) -> Identity | None:
+    """As `Identity.load`, and sees to it that there is a spare. Raises IdentityBroken."""
+    copies = spare.read(folder)
+    differing = [name for name, content in copies.items() if _content(folder / name) != content]
+    related = any(name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE))
+    if differing and related and not _is_sound(folder, differing):
+        try:
+            kept = keep_copy(folder)
+            for name in differing:
+                durable.write(folder / name, copies[name], FILE_MODES[name])
+        except OSError as error:
+            raise IdentityBroken(f"the identity in {folder} is damaged, and cannot be repaired: {error}") from error
+        logger.warning("damaged or missing, and put back from the spare: %s; see %s", ", ".join(differing), kept)
+    identity = Identity.load(folder)
+    if identity is None:
+        return None
+    if not _has_whole_keys(identity):
+        raise IdentityBroken(f"the identity in {folder} is damaged: {CLUSTER_KEY_FILE} has the wrong size")
+    identity.keep_spare()
+    return identity
+
+
+def keep_copy(folder: Path) -> Path:
+    """Of what can be read of a damaged identity, before any of it is replaced. Raises OSError."""
+    durable.make_folder(kept := damaged.place_for(folder), 0o700)
+    for name in (*FILE_MODES, spare.FILE):
+        if (content := _content(folder / name)) is not None:
+            durable.write(kept / name, content, 0o600)
+    return kept
+
+
+def _is_sound(folder: Path, differing: list[str]) -> bool:
+    try:
+        identity = Identity.load(folder)
+    except IdentityBroken:
+        return False
+    if identity is None or identity.issuer_of(identity.certificate) is None or not _has_whole_keys(identity):
+        return False
+    # Any bytes look like a cluster key. If the spare's is out of date, the store has the newer one for this node.
+    return CLUSTER_KEY_FILE not in differing or CERTIFICATE_FILE in differing
+
+
+def _has_whole_keys(identity: Identity) -> bool:
+    return identity.cluster_key is None or (bool(identity.cluster_key) and len(identity.cluster_key) % KEY_BYTES == 0)
+
+
+def _content(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except OSError:
+        return None

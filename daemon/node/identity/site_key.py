@@ -1,0 +1,19 @@
+"""The key of a host's tunnel between sites. It is derived from the node's key and lasts as long, so that a host that
+was away for any time still gets through to the voters."""
+
+from __future__ import annotations
+
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from daemon.node.identity.keys import PrivateKey
+from net.overlay.wireguard_keys import KEY_BYTES, public_key
+
+
+def private_site_key(key: PrivateKey) -> bytes:
+    secret = key.private_numbers().private_value.to_bytes(KEY_BYTES)
+    return HKDF(hashes.SHA256(), KEY_BYTES, None, b"fairway site tunnel").derive(secret)
+
+
+def public_site_key(key: PrivateKey) -> bytes:
+    return public_key(private_site_key(key))

@@ -1,0 +1,129 @@
+"""Makes one exchange with a join port, after checking that it belongs to the expected cluster."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Collection
+
+import trio
+from cryptography import x509
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import certificates
+from daemon.node.join_port.frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
+from daemon.node.rpc.errors import removal
+from proto import host_pb2
+from proto.formats.authorities import issuer_among, verified
+from proto.process.sockets import Sockets
+from proto.rules.addresses import place_text
+
+CONNECT_MS_MAX = 10_000
+EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves
+
+
+class NoLeaderYet(Refused):
+    """The cluster has answered, but has no leader to decide."""
+
+
+async def ask(
+    host: str,
+    port: int,
+    known: Collection[bytes],
+    request: host_pb2.JoinRequest,
+    now_unix_ms: int,
+    sockets: Sockets,
+    wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
+) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
+    """One exchange with a join port of the cluster that has, or had, a CA with one of the `known` fingerprints. The
+    reply is empty where the request is not `wanted` after that greeting, in which only verified CAs are left trusted.
+
+    Where `request.address` is empty it becomes this end of the connection: the address by which this host
+    reaches the cluster. Raises Refused: unreachable, another cluster, refused by it.
+    """
+    place = place_text(host, port)
+    try:
+        with trio.fail_after(CONNECT_MS_MAX / 1000):
+            stream = await sockets.connect(host, port)
+    except (OSError, trio.TooSlowError) as error:
+        reason = "no answer" if isinstance(error, trio.TooSlowError) else _reason(error)
+        raise Refused(
+            f"cannot join by {place}: {reason}. Give a voter's address and its join port, "
+            "and see that no firewall is between",
+            Kind.UNAVAILABLE,
+        ) from error
+    async with stream:
+        if not request.address:
+            request.address = str(stream.socket.getsockname()[0])
+        try:
+            with trio.fail_after(EXCHANGE_MS_MAX / 1000):
+                secure, greeting = await _greeted(stream, place, known, now_unix_ms)
+                if not wanted(greeting):
+                    return host_pb2.JoinReply(), greeting
+                await send_frame(secure, request)
+                reply = await receive_frame(secure, host_pb2.JoinReply, REPLY_BYTES_MAX)
+        except trio.TooSlowError as error:
+            raise Refused(f"{place} did not answer in time; try again", Kind.UNAVAILABLE) from error
+        except (FrameError, trio.BrokenResourceError) as error:
+            raise Refused(
+                f"what answers at {place} does not speak as a join port, or ended the connection "
+                f"({error.__cause__ or error}). Is this the join port of a voter? Else try again",
+                Kind.UNAVAILABLE,
+            ) from error
+    if reply.removed:
+        raise removal()
+    if reply.error:
+        refusal = NoLeaderYet if reply.try_again else Refused
+        raise refusal(f"the cluster did not let this host in: {reply.error}", Kind.NOT_POSSIBLE)
+    return reply, greeting
+
+
+async def _greeted(
+    stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int
+) -> tuple[trio.SSLStream[trio.SocketStream], host_pb2.JoinGreeting]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Nothing is trusted yet: the peer is checked below, against the token, before anything is sent.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    secure = trio.SSLStream(stream, context)
+    await secure.do_handshake()
+    greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
+    cas = _trusted_cas(greeting, place, known)
+    _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms)
+    for each in greeting.authorities:  # any host can greet, and must not add a CA of its own
+        each.trusted = x509.load_pem_x509_certificate(each.certificate_pem) in cas
+    return secure, greeting
+
+
+def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[bytes]) -> list[x509.Certificate]:
+    try:
+        cas = verified(greeting, known)
+    except ValueError as error:
+        raise Refused(f"{place} sent no CA certificate; is this a join port?", Kind.UNAVAILABLE) from error
+    if not cas:
+        raise Refused(
+            f"this token belongs to another cluster than the one at {place} (the CA's fingerprint differs). "
+            "Nothing was sent. Make a token there with `fairway token create`, or give the right address",
+            Kind.DENIED,
+        )
+    return cas
+
+
+def _require_node(leaf_der: bytes | None, cas: list[x509.Certificate], place: str, now_unix_ms: int) -> None:
+    """Raises Refused unless the connection's other end is a node of these CAs' cluster."""
+    try:
+        leaf = x509.load_der_x509_certificate(leaf_der or b"")
+        certificates.check_issued_by(leaf, issuer_among(leaf, cas) or cas[-1], now_unix_ms)
+        der = certificates.certificate_der(leaf)
+        peer = certificates.parse_peer(der, certificates.cluster_id_of(der))
+        if peer.kind is not certificates.PeerKind.NODE:
+            raise ValueError(f"it is {peer.actor}, no node")
+    except ValueError as error:
+        raise Refused(
+            f"{place} did not prove to be a node of the token's cluster: {error}. Nothing was sent",
+            Kind.DENIED,
+        ) from error
+
+
+def _reason(error: OSError) -> str:
+    return (error.strerror or str(error) or "it cannot be reached").lower()

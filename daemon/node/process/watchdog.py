@@ -1,0 +1,50 @@
+"""Feeds systemd's watchdog (WatchdogSec= of the unit) while the event loop, consensus and the watched loops move.
+
+Only what a restart can mend counts. A round that fails, because containerd or the leader is away, has ended in time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import logging
+import os
+from collections.abc import Callable, Iterator
+
+import trio
+
+from daemon.node.process.systemd import notify
+
+logger = logging.getLogger(__name__)
+
+ROUND_S_MAX = 180.0  # longer than any call that a round waits for
+FEEDS_PER_LIMIT = 6
+
+_rounds: dict[object, tuple[str, float]] = {}  # under way, one a loop: its name, and when it began
+
+
+@contextlib.contextmanager
+def watched(name: str) -> Iterator[None]:
+    """Around one round of a loop: where it lasts longer than ROUND_S_MAX, systemd restarts the daemon."""
+    key = object()
+    _rounds[key] = name, trio.current_time()
+    try:
+        yield
+    finally:
+        del _rounds[key]
+
+
+async def feed(consensus_stalled_s: Callable[[], float]) -> None:
+    """Until cancelled; returns at once where nobody watches this process (sd_watchdog_enabled(3))."""
+    limit_us, own = os.environ.pop("WATCHDOG_USEC", ""), str(os.getpid())
+    if os.environ.pop("WATCHDOG_PID", own) != own or not limit_us.isdigit() or not int(limit_us):
+        return
+    faulthandler.enable()  # systemd's SIGABRT then leaves the stack of every thread in the journal
+    while True:
+        ages_s = [(name, trio.current_time() - began_s) for name, began_s in _rounds.values()]
+        stuck = [name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ROUND_S_MAX]
+        if stuck:
+            logger.critical("stuck for more than %g s: %s; systemd restarts fairwayd", ROUND_S_MAX, ", ".join(stuck))
+        else:
+            notify("WATCHDOG=1")
+        await trio.sleep(int(limit_us) / 1e6 / FEEDS_PER_LIMIT)

@@ -1,0 +1,163 @@
+"""Lets those call a gRPC method whom proto/rules/callers.py names, and refuses everybody else."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import PeerIdentity, PeerKind
+from daemon.node.rpc.caller import (
+    BEHALF_KEY,
+    ORIGIN_KEY,
+    Caller,
+    caller_of,
+    forwarded_actor,
+    metadata_of,
+    origin_of,
+    require_node,
+)
+from daemon.node.rpc.errors import abort, removal
+from daemon.node.rpc.trust import Trust
+from proto import objects_pb2 as objects
+from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
+from proto.rules.metadata import REGION, TENANT
+
+_FOR = {
+    LOCAL_ROOT: "this call is for root on the host itself",
+    OPERATORS: "this call is for operators",
+    VOTERS: "this call is for voters of the cluster",
+    HOSTS: "this call is for the cluster's hosts",
+}
+
+
+@dataclass(frozen=True)
+class Standing:
+    """What a host knows of its cluster when it is called."""
+
+    cluster_id: str | None  # None: it belongs to none, and only root on the host can call it
+    node: Callable[[str], objects.Node | None]
+    leads: bool = False  # its word about who was removed is final
+    votes: bool = True  # its own root has a say in the cluster
+    trust: Trust | None = None
+    refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
+
+
+def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Standing) -> Caller:
+    """On whose behalf a method runs. Raises Refused (DENIED) for everyone whom the table does not name."""
+    callers = rule_of(path).callers
+    caller = caller_of(context, standing.cluster_id)
+    if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
+        is_node = caller.peer.kind is PeerKind.NODE
+        caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
+    who, tenant = _who(caller, standing), metadata_of(context, TENANT)
+    if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
+        origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
+        return _with_regions(Caller(_passed_on(caller, actor), tenant, origin, open_calls=caller.open_calls), context)
+    if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
+        standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
+    if who & callers:
+        caller = replace(caller, tenant=tenant, origin=origin_of(context))
+        return _with_regions(caller, context) if who & OPERATORS else caller
+    if who is NOBODY:
+        if standing.leads:  # the others may be behind
+            raise removal()
+        raise Refused(f"{caller.actor} is not a host that is known here", Kind.DENIED)
+    if who is Who.ROOT_OF_WORKER:
+        raise Refused(
+            "this host is a worker and has no say in the cluster; use an operator's context "
+            "(`fairway context ls`) or run the command on a voter",
+            Kind.DENIED,
+        )
+    raise Refused(f"{caller.actor} is {_WORDS[who]}; {_FOR.get(callers, f'nobody may call {path}')}", Kind.DENIED)
+
+
+_WORDS = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host", Who.WORKER: "a worker"}
+
+
+def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -> Caller:
+    if caller.peer is not None and caller.has_account and (on_behalf := metadata_of(context, BEHALF_KEY)):
+        caller = replace(caller, peer=replace(caller.peer, on_behalf=on_behalf))
+    return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
+
+
+def _who(caller: Caller, standing: Standing) -> Who:
+    if caller.peer is None:
+        return Who.ROOT if standing.votes else Who.ROOT_OF_WORKER
+    if caller.peer.kind is not PeerKind.NODE:
+        return Who.OPERATOR
+    node = standing.node(caller.peer.name)
+    if node is None:
+        return NOBODY
+    return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
+
+
+def _name(voter: Caller, standing: Standing) -> str:
+    node = standing.node(require_node(voter))
+    return node.meta.name if node is not None else ""
+
+
+def _passed_on(voter: Caller, actor: str) -> PeerIdentity | None:
+    kind, _, name = actor.partition("/")
+    if kind in (PeerKind.OPERATOR.value, PeerKind.ACCOUNT.value) and name:
+        return PeerIdentity(PeerKind(kind), name)
+    if actor == "local/root":
+        return None
+    raise Refused(f"{voter.actor} passes on a call of {actor!r}, who is no operator", Kind.DENIED)
+
+
+_caller: ContextVar[Caller] = ContextVar("caller")
+
+
+def admitted_caller() -> Caller:
+    """The caller of the method that runs in this asyncio task. LookupError where no `Gate` let it in."""
+    return _caller.get()
+
+
+class Gate(grpc.aio.ServerInterceptor):
+    """Stands before every method of a server, those of gRPC's own services as well."""
+
+    def __init__(self, standing: Callable[[], Standing]) -> None:
+        """`standing` may raise Refused."""
+        self._standing = standing
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Any]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> Any:
+        handler = await continuation(handler_call_details)
+        if handler is None:
+            return None  # there is no such method
+        path: str = handler_call_details.method  # type: ignore[assignment, attr-defined, unused-ignore]
+        kind = f"{_STREAM[handler.request_streaming]}_{_STREAM[handler.response_streaming]}"
+        factory: Callable[..., Any] = getattr(grpc, f"{kind}_rpc_method_handler")
+        guarded = self._guarded(path, getattr(handler, kind))
+        return factory(guarded, handler.request_deserializer, handler.response_serializer)
+
+    def _guarded(self, path: str, serve: Callable[..., Any]) -> Callable[..., Any]:
+        async def answer(request: Any, context: Any) -> Any:
+            await self._enter(path, context)
+            return await serve(request, context)
+
+        async def generate(request: Any, context: Any) -> Any:
+            await self._enter(path, context)
+            async for reply in serve(request, context):
+                yield reply
+
+        return generate if inspect.isasyncgenfunction(serve) else answer
+
+    async def _enter(self, path: str, context: Any) -> None:
+        try:
+            _caller.set(admit(path, context, self._standing()))
+        except Refused as refused:
+            await abort(context, refused)
+
+
+_STREAM = {False: "unary", True: "stream"}

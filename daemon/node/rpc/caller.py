@@ -1,0 +1,103 @@
+"""Who calls a gRPC method: taken from the connection, never from a message."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any
+from urllib.parse import unquote
+
+import grpc.aio
+from cryptography import x509
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.certificates import PeerIdentity, PeerKind, certificate_der, parse_peer
+from daemon.node.rpc.trust import OpenCalls
+
+logger = logging.getLogger(__name__)
+
+CERTIFICATES_CACHED_MAX = 256
+CALLER_KEY = "fairway-caller"  # metadata of a call that a voter passes on to the leader
+ORIGIN_KEY = "fairway-origin"  # the same
+BEHALF_KEY = "fairway-on-behalf"  # of a call that another region passes on
+
+
+@dataclass(frozen=True)
+class Caller:
+    """A peer with a certificate of the cluster, or root on this host (`peer` is None)."""
+
+    peer: PeerIdentity | None
+    tenant: str = ""  # that it asks for
+    origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
+    certificate: x509.Certificate | None = field(default=None, compare=False)  # None where a voter passed the call on
+    open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
+    region: str = ""  # that it asks for
+
+    @property
+    def local(self) -> bool:
+        """Through the host's own Unix socket, which only root can open."""
+        return self.peer is None
+
+    @property
+    def has_account(self) -> bool:
+        """Whether its rights are in the store, unlike those of root and of operators."""
+        return self.peer is not None and self.peer.kind is PeerKind.ACCOUNT
+
+    @property
+    def actor(self) -> str:
+        """For Transaction.actor: "operator/anna", "node/ID", "local/root"."""
+        return self.peer.actor if self.peer is not None else "local/root"
+
+
+LOCAL_ROOT = Caller(None)
+
+
+def caller_of(context: grpc.aio.ServicerContext[Any, Any], cluster_id: str | None) -> Caller:
+    """The caller of a method. `cluster_id` is None on a host that belongs to no cluster: local calls only.
+
+    Raises Refused (DENIED): no certificate, one of another cluster, or one that names nobody.
+    """
+    if context.peer().startswith("unix:"):
+        return LOCAL_ROOT
+    authentication = context.auth_context()
+    chain = list(authentication.get("x509_pem_cert", ()))
+    if cluster_id is None or not chain:
+        raise Refused(
+            "the call came without a certificate of this cluster; use a context of `fairway context ls`, "
+            "or call from the host itself",
+            Kind.DENIED,
+        )
+    try:
+        return _holder_of(chain[0], cluster_id)
+    except ValueError as error:
+        logger.warning("refused a call from %s: %s", context.peer(), error)
+        raise Refused(f"the call was refused: {error}", Kind.DENIED) from error
+
+
+@lru_cache(CERTIFICATES_CACHED_MAX)
+def _holder_of(pem: bytes, cluster_id: str) -> Caller:
+    certificate = x509.load_pem_x509_certificate(pem)
+    return Caller(parse_peer(certificate_der(certificate), cluster_id), certificate=certificate)
+
+
+def forwarded_actor(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    """Who called the voter that passed this call on; empty where the call came directly."""
+    return metadata_of(context, CALLER_KEY)
+
+
+def metadata_of(context: grpc.aio.ServicerContext[Any, Any], wanted: str) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() or () if key == wanted), "")
+
+
+def origin_of(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    """The other end's IP address; empty for a Unix socket."""
+    scheme, _, place = unquote(context.peer()).partition(":")
+    return "" if scheme == "unix" else place.rpartition(":")[0].strip("[]")
+
+
+def require_node(caller: Caller) -> str:
+    """The calling node's id. Raises Refused (DENIED) where no node calls."""
+    if caller.peer is None or caller.peer.kind is not PeerKind.NODE:
+        raise Refused(f"{caller.actor} is no host; this call is for the cluster's hosts", Kind.DENIED)
+    return caller.peer.name

@@ -1,0 +1,95 @@
+"""Refusals as gRPC statuses, and gRPC statuses of other hosts as refusals."""
+
+from __future__ import annotations
+
+import json
+import string
+from typing import Any, NoReturn
+from urllib.parse import quote
+
+import grpc
+
+from daemon.node.errors import Kind, Refused
+from proto.rules.metadata import REFUSAL_CODE, REFUSED_KEY
+
+DETAILS_BYTES_MAX = 6_000  # as they are sent; peers refuse headers of more than 8 KiB in all
+PATH_BYTES_MAX = 500
+
+_SEPARATORS = ("\n", "; ", ", ")
+
+STATUS = {
+    Kind.INVALID: grpc.StatusCode.INVALID_ARGUMENT,
+    Kind.NOT_FOUND: grpc.StatusCode.NOT_FOUND,
+    Kind.CONFLICT: grpc.StatusCode.ALREADY_EXISTS,
+    Kind.NOT_POSSIBLE: grpc.StatusCode.FAILED_PRECONDITION,
+    Kind.DENIED: grpc.StatusCode.PERMISSION_DENIED,
+    Kind.UNAVAILABLE: grpc.StatusCode.UNAVAILABLE,
+    Kind.EXHAUSTED: grpc.StatusCode.RESOURCE_EXHAUSTED,
+}
+KIND = {status: kind for kind, status in STATUS.items()}
+
+
+def details_of(message: str) -> str:
+    """What of a message a status can carry: gRPC replaces what does not fit into its headers by words of its own."""
+    if _encoded_bytes(message) <= DETAILS_BYTES_MAX:
+        return message
+    shown = message[:DETAILS_BYTES_MAX]
+    while _encoded_bytes(shown) > DETAILS_BYTES_MAX:
+        shown = shown[: len(shown) * 3 // 4]
+    for separator in _SEPARATORS:  # a list ends with a whole entry
+        whole = shown.rpartition(separator)[0]
+        if len(whole) > len(shown) // 2:
+            return f"{whole}{separator}... and {message.count(separator, len(whole))} more"
+    return f"{shown.rstrip()} ... ({len(message) - len(shown)} more characters)"
+
+
+async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
+    """Ends a call with a refusal."""
+    trailing: tuple[tuple[str, str], ...] = ((REFUSAL_CODE, refused.code or refused.kind.value),)
+    if refused.path and len(path := json.dumps(refused.path)) <= PATH_BYTES_MAX:
+        trailing += ((REFUSED_KEY, path),)
+    await context.abort(STATUS[refused.kind], details_of(refused.message), trailing)
+
+
+async def abort_as(context: grpc.aio.ServicerContext[Any, Any], answer: grpc.aio.AioRpcError) -> NoReturn:
+    """Ends a call as the one ended that it was passed on by."""
+    trailing = tuple(answer.trailing_metadata() or ()) or ((REFUSAL_CODE, Kind.UNAVAILABLE.value),)
+    await context.abort(answer.code(), details_of(answer.details() or ""), trailing)
+
+
+def _encoded_bytes(message: str) -> int:
+    """gRPC writes what is not plain ASCII as three characters a byte."""
+    return len(quote(message, safe=string.printable))
+
+
+def refusal(error: grpc.aio.AioRpcError, asked: str) -> Refused:
+    """What another host's answer means for whoever asked here; `asked` names the request in words."""
+    kind = KIND.get(error.code(), Kind.UNAVAILABLE)
+    details = error.details() or error.code().name.lower().replace("_", " ")
+    return Refused(details if error.code() in KIND else f"{asked}: {details}", kind)
+
+
+NO_LEADER = (
+    "no leader: this host hears no majority of the cluster's voters, so it refuses to answer for the cluster "
+    "and to change anything. Containers go on running. It comes back by itself when it reaches the others"
+)
+
+
+# By exactly this sentence hosts of release 0.1 learn that they were removed, and their leaders send no code: never
+# change it.
+_REMOVED_TEXT = "this host was removed from the cluster"
+_REMOVED_CODE = "removed"
+
+
+def removal() -> Refused:
+    """The answer to a host that was removed. It costs the host all of its tasks."""
+    return Refused(_REMOVED_TEXT, Kind.DENIED, _REMOVED_CODE)
+
+
+def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
+    """Whether the answer is that of `removal`."""
+    if isinstance(error, Refused):
+        return error.code == _REMOVED_CODE
+    code = next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")
+    told = code == _REMOVED_CODE or error.details() == _REMOVED_TEXT
+    return told and error.code() is grpc.StatusCode.PERMISSION_DENIED

@@ -1,0 +1,81 @@
+"""Passes calls on to another host, whatever they stream, with backpressure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import HOST, Method, Receive, Send
+from proto.process.grpc_trio import call, patient
+
+GONE = "the other host no longer answers"
+_STREAM = {False: "unary", True: "stream"}
+
+
+def host_method(name: str) -> Method:
+    """Of the service that hosts offer each other."""
+    return Method(HOST.methods_by_name[name], f"/{HOST.full_name}/{name}")
+
+
+def begun(first: Any, receive: Receive) -> Receive:
+    """`first`, and then what is received."""
+    waiting = [first]
+
+    async def received() -> Any:
+        return waiting.pop() if waiting else await receive()
+
+    return received
+
+
+async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Send | None = None, **options: Any) -> Any:
+    """`asked`: the request, or a Receive where the method takes a stream of them. `send` gets the replies of one that
+    streams them; else the reply is returned, and may come before the end of what is asked.
+
+    Raises AioRpcError with the other host's refusal, Refused where it has gone away.
+    """
+    streams_in, streams_out = method.descriptor.client_streaming, method.descriptor.server_streaming
+    try:
+        make = getattr(channel, f"{_STREAM[streams_in]}_{_STREAM[streams_out]}")(
+            method.path,
+            request_serializer=lambda message: message.SerializeToString(),
+            response_deserializer=method.reply_class.FromString,
+        )
+        made: Any = patient(make(**options)) if streams_in else make(asked, **options)
+    except grpc.aio.UsageError as error:  # its channel is closed when a host is removed
+        raise Refused(GONE, Kind.UNAVAILABLE) from error
+    reply, failure = None, None
+    try:
+        async with trio.open_nursery() as nursery:
+            if streams_in:
+                nursery.start_soon(_feed, made, asked)
+            try:
+                if send is None:
+                    reply = await call(made)
+                else:
+                    while (message := await call(made.read())) is not grpc.aio.EOF:
+                        await send(message)
+            except Exception as error:  # kept from the nursery, which would wrap it
+                failure = error
+            nursery.cancel_scope.cancel()
+    finally:
+        made.cancel()
+    if isinstance(failure, ConnectionAbortedError):
+        raise Refused(GONE, Kind.UNAVAILABLE) from failure
+    if failure is not None:
+        raise failure
+    return reply
+
+
+async def _feed(stream: Any, receive: Receive) -> None:
+    while (message := await receive()) is not None:
+        try:
+            await call(stream.write(message))
+        except (grpc.aio.UsageError, grpc.aio.AioRpcError, ConnectionAbortedError):
+            return  # the call has ended; who reads its replies learns why
+    try:
+        await call(stream.done_writing())
+    except (grpc.aio.UsageError, grpc.aio.AioRpcError, ConnectionAbortedError):
+        return

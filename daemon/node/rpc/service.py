@@ -1,0 +1,214 @@
+"""Serves the methods of a protobuf service by trio functions.
+
+A service class has one method per rpc, named in snake case:
+
+    unary -> unary    async def list_nodes(self, request, caller) -> reply
+    unary -> stream   async def logs(self, request, caller, send) -> None
+    stream -> unary   async def load_image(self, receive, caller) -> reply
+    stream -> stream  async def exec(self, receive, caller, send) -> None
+
+`receive()` gives the next message or None at the end; `send(message)` waits until gRPC took it. A raised
+`Refused` becomes its status; anything else is logged and becomes INTERNAL without details.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import logging
+import math
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+import trio
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from daemon.node.errors import NotLeading, Refused
+from daemon.node.rpc.access import admitted_caller
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.errors import abort, abort_as
+from proto import control_pb2, host_pb2
+from proto.process.grpc_trio import Portal, call
+from proto.rules.callers import Rule, rule_of
+
+logger = logging.getLogger(__name__)
+
+LOCAL = control_pb2.DESCRIPTOR.services_by_name["Local"]
+CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
+HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
+
+# gRPC refuses further messages and the status while a cancelled write is under way, and the caller would wait for ever.
+WRITE_GRACE_S = 1.0
+STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
+STEP_DOWN_LOOK_S = 0.05
+
+Context = Any  # grpc.aio.ServicerContext, whose type parameters nothing here depends on
+Receive = Callable[[], Awaitable[Any]]
+Send = Callable[[Any], Awaitable[None]]
+
+
+@dataclass(frozen=True)
+class Method:
+    """One rpc as the server sees it."""
+
+    descriptor: MethodDescriptor
+    path: str  # "/fairway.v1.Control/ListNodes"
+
+    @classmethod
+    def of(cls, descriptor: MethodDescriptor) -> Method:
+        return cls(descriptor, f"/{descriptor.containing_service.full_name}/{descriptor.name}")
+
+    @property
+    def rule(self) -> Rule:
+        return rule_of(self.path)
+
+    @property
+    def python_name(self) -> str:
+        return re.sub(r"(?<!^)(?=[A-Z])", "_", self.descriptor.name).lower()
+
+    @property
+    def request_class(self) -> type[Message]:
+        return GetMessageClass(self.descriptor.input_type)
+
+    @property
+    def reply_class(self) -> type[Message]:
+        return GetMessageClass(self.descriptor.output_type)
+
+    @property
+    def is_stream(self) -> bool:
+        """In either direction."""
+        return self.descriptor.client_streaming or self.descriptor.server_streaming
+
+    def is_repeatable(self, request: Any) -> bool:
+        """Whether a second call does no harm."""
+        changes_once = not self.rule.changes or bool(getattr(request, "request_id", ""))
+        return changes_once and not self.is_stream
+
+
+# Runs one rpc instead of the service class (to pass it on to the leader): returns False to run it here.
+Redirect = Callable[[Method, Caller, Context, Receive, Send, Any], Awaitable[bool]]
+
+
+def service_handler(
+    service: ServiceDescriptor,
+    implementation: object,
+    portal: Portal,
+    redirect: Redirect | None = None,
+) -> grpc.GenericRpcHandler:
+    """The generic handler of all methods of `service`, for a server with a `Gate` (access.py). AttributeError where one
+    is not implemented."""
+    handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
+    for descriptor in service.methods:
+        method = Method.of(descriptor)
+        function = getattr(implementation, method.python_name)
+        handlers[descriptor.name] = _handler(method, function, portal, redirect)
+    return grpc.method_handlers_generic_handler(service.full_name, handlers)
+
+
+def methods_of(service: ServiceDescriptor, handlers: Sequence[object]) -> dict[str, Callable[..., Any]]:
+    """Each method of `service` by its Python name. ValueError unless exactly one of `handlers` has it."""
+    methods = {}
+    for descriptor in service.methods:
+        name = Method.of(descriptor).python_name
+        found = [getattr(handler, name) for handler in handlers if hasattr(handler, name)]
+        if len(found) != 1:
+            raise ValueError(f"{descriptor.full_name} has {len(found)} handlers")
+        methods[name] = found[0]
+    return methods
+
+
+def _handler(
+    method: Method, function: Callable[..., Any], portal: Portal, redirect: Redirect | None
+) -> grpc.RpcMethodHandler[Any, Any]:
+    streams_in = method.descriptor.client_streaming
+    streams_out = method.descriptor.server_streaming
+
+    async def run(caller: Caller, request: Any, context: Context) -> Any:
+        with caller.open_calls.one_more() if caller.open_calls is not None else contextlib.nullcontext():
+            return await _run(method, function, caller, redirect, request, context)
+
+    async def serve(request: Any, context: Context) -> Any:
+        try:
+            return await portal.enter(run, admitted_caller(), request, context)
+        except (grpc.aio.AbortError, grpc.aio.UsageError):
+            raise
+        except Exception as error:
+            answer = _answer(error)
+            if isinstance(answer, Refused):
+                await abort(context, answer)
+            if isinstance(answer, grpc.aio.AioRpcError):  # another host's own answer to a call that was passed on
+                await abort_as(context, answer)
+            logger.exception("%s failed", method.path)
+            await context.abort(grpc.StatusCode.INTERNAL, f"{method.path} failed; fairwayd's log on this host says why")
+
+    factory: dict[tuple[bool, bool], Callable[..., Any]] = {
+        (False, False): grpc.unary_unary_rpc_method_handler,
+        (False, True): grpc.unary_stream_rpc_method_handler,
+        (True, False): grpc.stream_unary_rpc_method_handler,
+        (True, True): grpc.stream_stream_rpc_method_handler,
+    }
+    handler: grpc.RpcMethodHandler[Any, Any] = factory[streams_in, streams_out](
+        serve, request_deserializer=method.request_class.FromString, response_serializer=_serialise
+    )
+    return handler
+
+
+def _answer(error: Exception) -> Exception:
+    """What to tell the caller: the error itself, or the first answer among those that a nursery has gathered."""
+    if isinstance(error, ExceptionGroup):
+        leaves = [_answer(each) for each in error.exceptions]
+        return next((leaf for leaf in leaves if isinstance(leaf, (Refused, grpc.aio.AioRpcError))), error)
+    return error
+
+
+def _serialise(message: Message | bytes) -> bytes:
+    return message if isinstance(message, bytes) else message.SerializeToString()
+
+
+async def _run(
+    method: Method,
+    function: Callable[..., Any],
+    caller: Caller,
+    redirect: Redirect | None,
+    request: Any,
+    context: Context,
+) -> Any:
+    streams_in = method.descriptor.client_streaming
+    streams_out = method.descriptor.server_streaming
+    replies: list[Any] = []
+
+    async def receive() -> Any:
+        message = await call(context.read())
+        return None if message is grpc.aio.EOF else message
+
+    async def send(message: Any) -> None:
+        if streams_out:
+            await call(context.write(message), WRITE_GRACE_S)
+        else:
+            replies.append(message)
+
+    arguments: list[Any] = [receive if streams_in else request, caller]
+    if streams_out:
+        arguments.append(send)
+    if redirect is None:
+        return await function(*arguments)
+    until_s, repeatable = math.inf, method.is_repeatable(request)
+    while True:  # a leader that was stalled learns from this very call that another one leads
+        began = False
+        try:
+            if await redirect(method, caller, context, receive, send, None if streams_in else request):
+                return replies[0] if replies else None
+            began = True
+            if repeatable:
+                arguments[0] = copy.deepcopy(request)  # the method may change it
+            return await function(*arguments)
+        except NotLeading:
+            until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
+            if trio.current_time() >= until_s or (began and not repeatable):
+                raise
+        await trio.sleep(STEP_DOWN_LOOK_S)

@@ -1,0 +1,73 @@
+"""Ties each call to its caller's CA. TLS checks that only once, and a gRPC server cannot close one connection."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import trio
+from cryptography import x509
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.identity import Identity
+from proto.rules.callers import rule_of
+from proto.rules.metadata import CA_REPLACED
+from proto.rules.roles import Verb
+
+# Of the admins' methods, all that a certificate of the outgoing CA may still call: the others hand out keys or access.
+_DURING_ROTATION = ("StartRotation", "GetRotation", "RemoveNode")
+_CONTROL = "/fairway.v1.Control/"
+
+
+class OpenCalls:
+    """Of the callers that one CA has signed for."""
+
+    def __init__(self) -> None:
+        self._scopes: set[trio.CancelScope] = set()
+        self._deadline_s = float("inf")
+
+    @contextlib.contextmanager
+    def one_more(self) -> Iterator[None]:
+        """Raises Refused where `end_in` has cut the block short."""
+        with trio.CancelScope(deadline=self._deadline_s) as scope:
+            self._scopes.add(scope)
+            try:
+                yield
+            finally:
+                self._scopes.remove(scope)
+        if scope.cancelled_caught:
+            raise Refused("the call was ended because the cluster's CA was replaced; connect again", Kind.UNAVAILABLE)
+
+    def end_in(self, seconds: float) -> None:
+        self._deadline_s = trio.current_time() + seconds
+        for scope in self._scopes:
+            scope.deadline = self._deadline_s
+
+
+class Trust:
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+        self._open: dict[x509.Certificate, OpenCalls] = {}
+
+    def admit(self, path: str, certificate: x509.Certificate, *, is_node: bool) -> OpenCalls:
+        """Raises Refused."""
+        issuer = self._identity.issuer_of(certificate)
+        if issuer is None:
+            raise Refused("this certificate is from a CA that has been replaced", Kind.UNAVAILABLE, CA_REPLACED)
+        if not is_node and issuer != self._identity.ca_certificate and _needs_newest_ca(path):
+            raise Refused(
+                "the cluster's CA is being replaced, and this call needs a certificate from the new one; try again "
+                "when `fairway auth rotation` says that it is done",
+                Kind.UNAVAILABLE,
+                CA_REPLACED,
+            )
+        return self._open.setdefault(issuer, OpenCalls())
+
+    def end_untrusted(self, seconds: float) -> None:
+        for issuer in self._open.keys() - set(self._identity.authorities):
+            self._open.pop(issuer).end_in(seconds)
+
+
+def _needs_newest_ca(path: str) -> bool:
+    is_for_admins = path.startswith(_CONTROL) and rule_of(path).verb is Verb.ADMIN
+    return is_for_admins and path.removeprefix(_CONTROL) not in _DURING_ROTATION

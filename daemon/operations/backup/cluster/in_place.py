@@ -1,0 +1,61 @@
+"""A restore on a host of the backup's cluster: it stays the node that it was, though a restore makes a new one."""
+
+from __future__ import annotations
+
+import contextlib
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import BinaryIO
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.ids import new_id
+from proto import control_pb2 as control
+from proto.formats.backup_file import BackupBroken
+from proto.objects_pb2 import Node, Permission
+from proto.store_pb2 import TransactionResult
+from raft.backup import read_backup
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+@dataclass(frozen=True)
+class Place:
+    """What the backup has of this host."""
+
+    permissions: list[Permission]
+
+
+def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, cluster_id: str) -> Place | None:
+    """Also gives the request the host's name and labels. `cluster_id`: empty if it is not known. Blocking.
+    Raises Refused."""
+    request.node_name = request.node_name or name
+    store = Store()
+    with contextlib.suppress(BackupBroken):  # the restore itself says so
+        header, snapshot = read_backup(backup)
+        if cluster_id not in ("", header.cluster_id):
+            raise Refused(
+                f"cannot restore: the backup is of another cluster ({header.cluster_name}, {header.cluster_id}) than "
+                f"this host ({cluster_id}). To use it all the same, run `fairway leave --force` first",
+                Kind.NOT_POSSIBLE,
+            )
+        store.restore(snapshot.objects, snapshot.requests, snapshot.revision)
+    backup.seek(0)
+    if (node := store.table(Node).unique("name", request.node_name)) is None:
+        return None
+    request.labels.update({**node.meta.labels, **request.labels})
+    permissions = [each for each in cluster_of(store).permissions if each.node_id == node.meta.id]
+    return Place(permissions)
+
+
+def return_to(place: Place, store: Store, node_id: str, now_unix_ms: int) -> None:
+    """Changes the restored `store`, which is not on disk yet. Raises Refused."""
+    cluster = deepcopy(cluster_of(store))
+    for permission in map(deepcopy, place.permissions):
+        permission.node_id = node_id
+        if permission not in cluster.permissions:
+            cluster.permissions.append(permission)
+    transaction = TransactionBuilder().update(cluster).build(new_id(), "local/restore", now_unix_ms)
+    result, _ = store.apply(transaction, store.revision + 1)
+    if result.code != TransactionResult.OK:
+        raise Refused(f"cannot restore: {result.message}", Kind.CONFLICT)

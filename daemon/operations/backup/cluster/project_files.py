@@ -1,0 +1,103 @@
+"""Files of projects in a backup: the state only names them by digest, and no other place has them after a disaster."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import tempfile
+from collections.abc import AsyncIterator, Iterator, Mapping
+from pathlib import Path
+from typing import BinaryIO
+
+import trio
+
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.task_failure import TaskFailure
+from daemon.state.images import images_in_use
+from proto import objects_pb2 as objects
+from proto.formats.backup_file import read_files
+from proto.formats.shipped_files import archive_ends, is_project_files
+from raft.store import Store
+from runtime.errors import RuntimeFailure
+from runtime.images.store import ImageStore
+
+logger = logging.getLogger(__name__)
+
+PIECE_BYTES = 256 << 10
+
+
+def wanted_files(store: Store) -> dict[str, str]:
+    """Digest -> name, of all files that services, their earlier revisions and tasks mount."""
+    used = {digest for _, digest in images_in_use(store)}
+    images = (image for image in store.table(objects.Image) if is_project_files(image.meta.name))
+    return {image.manifest_digest: image.meta.name for image in images if image.manifest_digest in used}
+
+
+class FileArchives:
+    """Of one host."""
+
+    def __init__(self, agent: ImageAgent, images: ImageStore, folder: Path) -> None:
+        self._agent = agent
+        self._images = images
+        self._folder = folder  # for what is on its way
+
+    @contextlib.asynccontextmanager
+    async def written(self, wanted: Mapping[str, str]) -> AsyncIterator[dict[str, Path]]:
+        """Name -> archive, while this lasts. What no host has any more is left out, and logged."""
+        await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
+        with tempfile.TemporaryDirectory(dir=self._folder, prefix="backup-") as folder:
+            found: dict[str, Path] = {}
+            for count, (digest, name) in enumerate(sorted(wanted.items())):
+                path = Path(folder, str(count))
+                try:
+                    await self._agent.hold(digest, name, lambda _: None)
+                    await self._write(digest, path)
+                except (TaskFailure, RuntimeFailure) as error:
+                    logger.warning("the backup is without the files %s: %s", name, error)
+                else:
+                    found[name] = path
+            yield found
+
+    async def _write(self, digest: str, path: Path) -> None:
+        manifest, config = await self._images.documents(digest)
+        head, tail = archive_ends(manifest, config)
+        layer = (await self._images.blobs(digest))[-1]
+        with path.open("wb") as file:
+            file.write(head)
+            async with contextlib.aclosing(self._images.read_blob(layer)) as chunks:
+                async for data in chunks:
+                    file.write(data)
+            file.write(tail)
+
+    async def load(self, backup: BinaryIO) -> None:
+        """Takes all archives out of a backup that has been verified. Raises RuntimeFailure, OSError."""
+        await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
+        with tempfile.TemporaryDirectory(dir=self._folder, prefix="restore-") as folder:
+            for path in await trio.to_thread.run_sync(_taken_out, backup, Path(folder)):
+                await self._images.load_archive(path)
+        self._agent.changed()
+
+
+def pieces_of(archives: Mapping[str, Path]) -> Iterator[tuple[str, bytes]]:
+    """As `raft.backup.backup_of` takes them."""
+    for name, path in archives.items():
+        with path.open("rb") as file:
+            first = name
+            while data := file.read(PIECE_BYTES):
+                yield first, data
+                first = ""
+
+
+def _taken_out(backup: BinaryIO, folder: Path) -> list[Path]:
+    backup.seek(0)
+    paths: list[Path] = []
+    with contextlib.ExitStack() as stack:
+        file: BinaryIO | None = None
+        for piece in read_files(backup):
+            if piece.name:
+                stack.close()
+                paths.append(folder / str(len(paths)))
+                file = stack.enter_context(paths[-1].open("wb"))
+            if file is not None:
+                file.write(piece.data)
+    return paths

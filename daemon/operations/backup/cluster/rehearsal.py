@@ -1,0 +1,71 @@
+"""What a restore changes in a cluster that begins or ends as a rehearsal. Pure.
+
+The loops that act outside the cluster each ask `is_rehearsal`. This module changes only what a backup carries over.
+"""
+
+from __future__ import annotations
+
+from daemon.leader.orchestration.services import job_runs
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.state.claims import is_leased
+from daemon.state.draft import Draft
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.storage_pb2 import Claim
+from proto.webhooks_pb2 import Webhook
+from raft.features import RECOVERY_LEVEL
+from spec.rehearsal import HELD_BACK, HELD_THINGS
+from spec.volumes.storage import CSI
+
+HISTORIES_MAX = 64
+
+
+def begin_history(draft: Draft, rehearsal: bool) -> None:
+    """Of every restore. A plain one keeps the feature level, so that the hosts of the backup can join again."""
+    cluster = draft.edit(cluster_of(draft.store))
+    cluster.histories[:] = [*cluster.histories, draft.new_id()][-HISTORIES_MAX:]
+    if rehearsal:
+        cluster.feature_level = max(cluster.feature_level, RECOVERY_LEVEL)  # an older build would hold nothing back
+        _stop_runs(draft)
+        _end_claims(draft)
+    if rehearsal or cluster.rehearsal:
+        _set_rehearsal(draft, rehearsal)
+
+
+def plan_end(draft: Draft) -> control.DisasterPlan:
+    """Makes a rehearsal the real cluster. Raises Refused."""
+    cluster = cluster_of(draft.store)
+    if not cluster.rehearsal:
+        raise Refused(f"the cluster {cluster.meta.name} is not a rehearsal", Kind.NOT_POSSIBLE)
+    _set_rehearsal(draft, False)
+    return control.DisasterPlan(
+        revision=draft.store.revision,
+        kept=[f"The cluster {cluster.meta.name} as it is now, with all that was changed for practice."],
+        lost=[f"The protection of the original, which must be off: this cluster takes over {HELD_THINGS}."],
+        next=["Restart the services that have a remote log receiver: `fairway restart APP/SERVICE`."],
+    )
+
+
+def _set_rehearsal(draft: Draft, rehearsal: bool) -> None:
+    draft.edit(cluster_of(draft.store)).rehearsal = rehearsal
+    for webhook in draft.store.table(Webhook):
+        draft.edit(webhook).problem = HELD_BACK if rehearsal else ""
+
+
+def _stop_runs(draft: Draft) -> None:
+    """The original finishes the runs of schedules and of `fairway run` that were under way."""
+    for service in draft.store.table(objects.Service):
+        if job_runs.going(service) and (service.spec.HasField("schedule") or service.spec.job.once):
+            for run in job_runs.going(draft.edit(service)):
+                job_runs.end_run(run, objects.JobRun.OUTCOME_STOPPED, HELD_BACK, draft.now_unix_ms)
+
+
+def _end_claims(draft: Draft) -> None:
+    """No host of the original writes to the data of a rehearsal, so its leases need not run out. The host of a CSI
+    volume counts as removed for good: one that joined with the same key would attach the original's disk."""
+    for volume in draft.store.table(objects.Volume):
+        if is_leased(volume):
+            draft.edit(volume).claim.state = Claim.STATE_EXPIRED
+        if volume.storage.driver == CSI and volume.node_id:
+            draft.edit(volume).node_id = draft.new_id()

@@ -1,0 +1,229 @@
+"""From a backup to a cluster of which this host is the only voter. Nothing is on disk before `write`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import BinaryIO
+
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import keys, new_admins
+from daemon.node.identity.authority import cluster_of, open_authority, open_newest_authority
+from daemon.node.identity.certificates import (
+    CertificateAuthority,
+    certificate_der,
+    load_certificate,
+    parse_peer,
+    validity_unix_ms,
+)
+from daemon.node.identity.identity import Identity, Membership, load_or_create_key
+from daemon.node.identity.key_wrapping import wrap
+from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.node.identity.site_key import public_site_key
+from daemon.node.ids import new_id
+from daemon.operations.backup.cluster.recovery_summary import as_restored, restore_plan, with_new_series
+from daemon.operations.backup.cluster.rehearsal import begin_history
+from daemon.operations.backup.cluster.target_access import OF_A_FILE, Origin, host_access, set_access
+from daemon.operations.join.initialise import first_address, first_node, first_operator
+from daemon.operations.join.plan import host_network
+from daemon.state import site_rules as rules
+from daemon.state.backups import series_of
+from daemon.state.draft import Draft
+from daemon.state.leases import LeasePool
+from daemon.workloads.commands.nodes import plan_remove_node
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.data_backups_pb2 import BackupTarget
+from proto.formats.authorities import bundle_of
+from proto.formats.backup_file import BackupBroken, check_author
+from proto.formats.passphrase import WrongPassphrase, unsealed
+from proto.process.sockets import Sockets
+from proto.rules.addresses import place_text
+from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
+from proto.store_pb2 import TransactionResult
+from raft.backup import read_backup
+from raft.recovery import begin_anew
+from raft.settings import Peer
+from raft.snapshot import Snapshot
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+ACTOR = "local/restore"
+
+
+@dataclass(frozen=True)
+class Restored:
+    """A cluster as it was in the backup, with this host in it; `write` makes it this host's."""
+
+    config: Config
+    identity: Identity
+    store: Store
+    snapshot: Snapshot
+    reply: control.RestoreReply
+    now_unix_ms: int
+
+    def write(self) -> None:
+        """State first, then the identity whose last file makes the host a member. MemberFault, OSError."""
+        membership = self.identity.membership
+        me = Peer(membership.node_id, membership.address, self.config.raft.port)
+        folder = self.config.host.state_folder / "raft"
+        begin_anew(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
+        self.identity.save()
+        certificate = load_certificate(self.reply.operator_certificate_pem)
+        name = parse_peer(certificate_der(certificate), membership.cluster_id).name
+        key = keys.require_p256(certificate.public_key())
+        new_admins.remember(self.identity, name, key, self.now_unix_ms)
+
+
+def restored(
+    config: Config,
+    file: BinaryIO,
+    request: control.RestoreRequest,
+    description: objects.NodeDescription,
+    now_unix_ms: int,
+    tunnel_mac: Callable[[str], str],
+    sockets: Sockets,
+    origin: Origin = OF_A_FILE,
+) -> Restored:
+    """Reads, checks and plans everything. Raises Refused: a damaged file, a wrong passphrase, a setting that
+    cannot work; IdentityBroken; OSError. Only this host's own key may be new on disk."""
+    name = request.node_name or config.host.name or node_name_from_hostname(description.hostname)
+    problem = node_name_error(name) or labels_error(request.labels)
+    if problem is not None:
+        raise Refused(f"cannot restore: {problem}")
+    address = first_address(config, request.address, sockets)
+    try:
+        header, snapshot = read_backup(file)
+        cluster_key = unsealed(header.seal, request.sealing_key, header.cluster_id)
+        check_author(file, header, request.sealing_key)
+    except BackupBroken as error:
+        raise Refused(f"cannot restore: the backup cannot be used: {error}") from error
+    except WrongPassphrase as error:
+        raise Refused(f"cannot restore: {error}", Kind.DENIED) from error
+    store = Store()
+    store.restore(snapshot.objects, snapshot.requests, snapshot.revision)
+    cluster = cluster_of(store)
+    authority = open_authority(cluster, cluster_key)
+    key = load_or_create_key(config.identity_folder)
+    certificate = load_certificate(authority.sign_node(key.public_key(), cluster.meta.id, now_unix_ms))
+    node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
+    node.meta.name, node.address = name, address
+    node.meta.labels.update(request.labels)
+    node.state_since_unix_ms = now_unix_ms
+    node.description.CopyFrom(description)
+    node.site_key = public_site_key(key)
+    _take_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
+    homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
+    sources = [each.meta.id for each in store.table(BackupTarget) if series_of(each) == origin.series]
+    _resume_backups(store, request.HasField("source"), now_unix_ms)
+    replaced = _replace_nodes(store, node, now_unix_ms)
+    _return_key(store, cluster_key, now_unix_ms)
+    _doubt_tasks(store, now_unix_ms)
+    for volume in list(store.table(objects.Volume)):
+        inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
+        doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
+        _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
+    plan = restore_plan(store, header, node, replaced, request.HasField("source"), request.rehearsal)
+    if request.rehearsal:  # they are the original's, and the leader would dial them
+        _remove_nodes(store, list(store.table(objects.Node)), now_unix_ms)
+    begin_history(draft := Draft(store, now_unix_ms, new_id), request.rehearsal)
+    _apply(store, draft.builder(), now_unix_ms)
+    _add_node(store, node, tunnel_mac, now_unix_ms)
+    if node.public_address and not is_stretched(cluster_of(store)):
+        _apply(store, TransactionBuilder().update(rules.with_node(store, cluster_of(store), node)), now_unix_ms)
+    membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
+    identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
+    for target in [deepcopy(each) for each in store.table(BackupTarget) if each.meta.id in sources]:
+        hosts = origin.hosts or host_access(identity, target)
+        set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
+        _apply(store, TransactionBuilder().update(target), now_unix_ms)
+    reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
+    reply.node_id, reply.address = node.meta.id, place_text(node.public_address or address, config.api.port)
+    reply.plan.CopyFrom(plan)
+    return Restored(config, identity, store, snapshot, reply, now_unix_ms)
+
+
+def _take_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
+    """In a stretched cluster, the host is in the zone of the node whose name it has, and at that node's private address
+    it has its public one too, unless the original still needs that."""
+    rules.set_public_address(node, public_address)
+    if not is_stretched(cluster_of(store)):
+        return
+    if (twin := store.table(objects.Node).unique("name", node.meta.name)) is not None:
+        node.meta.labels.setdefault(ZONE_LABEL, zone_of(twin))
+        if not (public_address or rehearsal) and (twin.address, zone_of(twin)) == (node.address, zone_of(node)):
+            node.public_address, node.public_port = twin.public_address, twin.public_port
+    rules.require_zone(store, node)
+
+
+def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[objects.Node]:
+    """Removes the nodes whose name, address or key this host has now: it stands in their place."""
+    at_address = rules.same_address(store, node, node.address)
+    replaced = [
+        other
+        for other in store.table(objects.Node)
+        if other.meta.name == node.meta.name or other in at_address or other.meta.id == node.meta.id
+    ]
+    if replaced:  # the volumes of a global service are named after the ordinal
+        node.network.ordinal = min(replaced, key=lambda other: other.meta.name != node.meta.name).network.ordinal
+    _remove_nodes(store, replaced, now_unix_ms)
+    for other in list(store.table(objects.Node)):  # nobody but this host votes, and nobody has been heard
+        changed = deepcopy(other)
+        changed.voter = False
+        _apply(store, TransactionBuilder().update(changed), now_unix_ms)
+    return replaced
+
+
+def _remove_nodes(store: Store, nodes: list[objects.Node], now_unix_ms: int) -> None:
+    for node in nodes:
+        request = control.RemoveNodeRequest(node=node.meta.id, force=True)
+        _apply(store, plan_remove_node(store, request)[1], now_unix_ms)
+
+
+def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:
+    for subject in (*store.table(objects.Volume), *store.table(BackupTarget)):
+        _apply(store, TransactionBuilder().update(with_new_series(subject, from_target, new_id)), now_unix_ms)
+
+
+def _return_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
+    """The other voters may have a key from a later rotation, which does not open this state."""
+    for node in [deepcopy(node) for node in store.table(objects.Node) if node.public_key]:
+        node.wrapped_cluster_key = wrap(cluster_key, node)
+        _apply(store, TransactionBuilder().update(node), now_unix_ms)
+
+
+def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
+    """What was ready when the backup was made is not, until its host says so again."""
+    for task in [task for task in store.table(objects.Task) if task.status.ready]:
+        changed = deepcopy(task)
+        changed.status.ready = False
+        changed.status.message = "its host has not reported since the restore"
+        _apply(store, TransactionBuilder().update(changed), now_unix_ms)
+
+
+def _add_node(store: Store, node: objects.Node, tunnel_mac: Callable[[str], str], now_unix_ms: int) -> None:
+    leases = LeasePool(store)
+    block_lease, block = leases.host_block(node.meta.id)
+    ordinal_lease, ordinal = leases.node_ordinal(node.meta.id, node.network.ordinal)
+    node.network.CopyFrom(host_network(block, ordinal, tunnel_mac(node.meta.id)))
+    _apply(store, TransactionBuilder().create(node).create(block_lease).create(ordinal_lease), now_unix_ms)
+
+
+def _apply(store: Store, builder: TransactionBuilder, now_unix_ms: int) -> None:
+    result, _ = store.apply(builder.build(new_id(), ACTOR, now_unix_ms), store.revision + 1)
+    if result.code != TransactionResult.OK:
+        raise Refused(f"cannot restore: {result.message}", Kind.CONFLICT)
+
+
+def _reply(authority: CertificateAuthority, cluster: objects.Cluster, now_unix_ms: int) -> control.RestoreReply:
+    # A new name, since "admin" may have been revoked.
+    operator = first_operator(authority, cluster.meta.id, now_unix_ms, new_admins.admin_name("restored"))
+    return control.RestoreReply(
+        operator_certificate_pem=operator.operator_certificate_pem,
+        operator_private_key_pem=operator.operator_private_key_pem,
+        ca_certificate_pem=bundle_of(cluster),
+        cluster_name=cluster.meta.name,
+        cluster_id=cluster.meta.id,
+    )

@@ -1,0 +1,143 @@
+"""Backs up and restores the volumes of this host. A run goes on while the leader changes; its secrets end with it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, field
+
+import trio
+
+from daemon.agent.tasks.runner import TaskRunner
+from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.serving import NEWS_S_MAX
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.caller import Caller
+from daemon.operations.backup.data.concurrency import Turns
+from daemon.operations.backup.data.create import BackupMaker
+from daemon.operations.backup.data.hooks import Hooks
+from daemon.operations.backup.data.restore import Restorer
+from daemon.operations.backup.data.retries import CANCELLED, despite_locks, enter_phase, result_of
+from daemon.operations.backup.data.targets import Open
+from daemon.operations.backup.data.work import Work
+from proto import data_backups_pb2 as messages
+from proto.data_backups_pb2 import BackupAccess, BackupJob, BackupProgress, BackupResult
+from proto.objects_pb2 import Volume
+from spec.volumes.backups import is_folder
+from storage.errors import StorageFailure
+from storage.restic.process import ResticFailure
+from storage.restic.repository import Repository
+
+RESULTS_MAX = 256
+ANSWER_S = 1.0
+LOOK_S = 0.25
+INTERRUPTED = "it was interrupted by a restart of its host or of fairwayd"
+
+
+@dataclass
+class _Run:
+    job: BackupJob
+    progress: BackupProgress = field(default_factory=lambda: BackupProgress(phase="waits for its turn"))
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event = field(default_factory=trio.Event)
+    result: BackupResult | None = None
+    why_stopped: str = CANCELLED
+    known: bool = False  # the view has had it
+
+
+async def _reach(repository: Repository, access: BackupAccess) -> None:
+    """Raises ResticFailure or OSError. A folder is checked without its password."""
+    await (repository.check_folder() if is_folder(access.repository) else repository.identify())
+
+
+@dataclass
+class HostBackups:
+    """`running`: the tasks whose containers run."""
+
+    host: Host
+    hooks: Hooks
+    maker: BackupMaker
+    restorer: Restorer
+    running: Callable[[], Sequence[TaskRunner]]
+    settled: Callable[[], bool]
+    open_repository: Open
+
+    def __post_init__(self) -> None:
+        self._runs: dict[str, _Run] = {}
+        self._new, self._waiting = trio.open_memory_channel[_Run](math.inf)  # at most one for each volume
+        self._backups, self._restores = Turns(), Turns()
+
+    async def run_backup_job(self, job: BackupJob, _caller: Caller) -> messages.BackupJobState:
+        if job.ended_task_id:
+            return messages.BackupJobState(log_line=await self.hooks.cause_in_log(job.ended_task_id))
+        if (run := self._runs.get(job.run.id)) is None:
+            if job.run.node_id:
+                return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))
+            for old in [key for key, each in self._runs.items() if each.ended.is_set()][:-RESULTS_MAX]:
+                del self._runs[old]
+            run = self._runs[job.run.id] = _Run(job)
+            self._new.send_nowait(run)
+        if job.run.cancelled:
+            run.scope.cancel()
+        with trio.move_on_after(ANSWER_S if job.run.node_id else 0):
+            await run.ended.wait()
+        return messages.BackupJobState(progress=run.progress, result=run.result)
+
+    async def check_backup_target(
+        self, request: messages.CheckBackupTargetRequest, _caller: Caller
+    ) -> messages.CheckBackupTargetReply:
+        try:
+            await _reach(self.open_repository(request.access), request.access)
+        except (ResticFailure, OSError) as error:
+            raise Refused(str(error), Kind.NOT_POSSIBLE) from error
+        return messages.CheckBackupTargetReply()
+
+    def changed(self) -> None:
+        """The view has. A backup must not hold up a move, for which tasks are stopped."""
+        for run in (each for each in self._runs.values() if not each.ended.is_set()):
+            volume = self.host.view.volume(run.job.volume_id)
+            if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
+                run.why_stopped = "the volume is being moved, converted or removed"
+                run.scope.cancel()
+            elif run.known and (volume or Volume()).backup_status.run.id != run.job.run.id:
+                run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with trio.open_nursery() as nursery:
+            await self.hooks.begin(nursery, self.settled)
+            async for run in self._waiting:
+                nursery.start_soon(self._carry_out, run)
+
+    async def _carry_out(self, run: _Run) -> None:
+        job, result = run.job, None
+        repository = self.open_repository(job.access)
+
+        async def attempt() -> BackupResult:
+            volume = await self._volume(job)
+            run.known = True
+            restores = job.run.HasField("restore")
+            async with (self._restores if restores else self._backups).taken(volume.meta.tenant, job.run.target):
+                enter_phase(run.progress, "connecting to the target")
+                await _reach(repository, job.access)  # before any command pauses a task
+                work = Work(deepcopy(job), run.progress, volume, repository, self.running)
+                return await (self.restorer.restore if restores else self.maker.back_up)(work)
+
+        try:
+            with run.scope:
+                result = await result_of(lambda: despite_locks(repository, run.progress, attempt))
+        finally:
+            run.result = result or BackupResult(error=run.why_stopped, postponed=True)
+            run.job = BackupJob()
+            run.ended.set()
+
+    async def _volume(self, job: BackupJob) -> Volume:
+        """Once this host knows of the run, so that it also knows what was decided with it."""
+        with trio.move_on_after(NEWS_S_MAX * 6):
+            while True:
+                volume = self.host.view.volume(job.volume_id)
+                if volume is not None and volume.backup_status.run.id == job.run.id:
+                    return volume
+                await trio.sleep(LOOK_S / 10)
+        raise StorageFailure("the volume is not on this host")

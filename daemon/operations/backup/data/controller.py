@@ -1,0 +1,210 @@
+"""The leader's part: begins scheduled backups, and follows every run to its end.
+
+Runs are stored, so the next leader goes on with them. Hosts get the secrets of a target only with a run.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+
+import grpc
+import trio
+
+from daemon.agent.volumes.role import Signal
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.node.errors import Refused
+from daemon.operations.backup.cluster.target_access import host_access, own_access
+from daemon.operations.backup.data import drills, verification_plan
+from daemon.operations.backup.data import plan as runs_plan
+from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
+from daemon.operations.backup.data.plan import find_subject, plan_end, running
+from daemon.operations.backup.data.retries import CANCELLED, despite_locks, result_of
+from daemon.operations.backup.data.stored_state import StateWriter
+from daemon.operations.backup.data.target_locks import TargetLocks
+from daemon.operations.backup.data.target_maintenance import TargetUpkeep
+from daemon.operations.backup.data.targets import Open
+from daemon.state.backups import Subject, find_target, status_of
+from daemon.state.draft import Draft
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.volume_release import is_being_released
+from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupTarget
+from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume
+from proto.process import clock
+from proto.process.fault_boundary import RoundFaultBoundary
+from raft.cluster_level import level_of
+from raft.features import RECOVERY_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+POLL_S = 30.0
+CALL_S_MAX = 10.0
+RETRY_S = 1.0
+PLACEMENT_S_MAX = 600.0  # until a task that loads a dump has a host
+RELEASE_S_MAX = 60.0  # until the tasks of a service that was scaled down have stopped
+SILENCE_S_MAX = 300.0  # of a host that is not known to be down
+
+
+class BackupController:
+    def __init__(self, voter: VoterContext, open_repository: Open, state: StateWriter) -> None:
+        self._voter = voter
+        self._open = open_repository
+        self._state = state
+        self._look = Signal()
+        self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
+        self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._look.set)
+        self.upkeep = TargetUpkeep(voter, open_repository, self._locks, self._commit)
+        self._boundary = RoundFaultBoundary("backup schedules")
+
+    def loops(self) -> list[Loop]:
+        wakes = changes_to("volumes", "backup_targets")
+        schedules = Loop("backup schedules", POLL_S, self._schedule, wakes, share_max=0.2, boundary=self._boundary)
+        return [schedules, Loop("backups", 0, self._run)]
+
+    def progress(self, run_id: str) -> BackupProgress | None:
+        return self._progress.get(run_id)
+
+    async def _commit(self, plan: Callable[[Draft], None]) -> int | None:
+        """Returns when the plan wants to run again."""
+
+        def planned(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, int | None]:
+            plan(draft := Draft(store, now, new_id, self._boundary))
+            return draft.builder(), draft.wake_at_unix_ms
+
+        return (await self._voter.leading().writer.commit(planned, actor="leader"))[0]
+
+    async def _schedule(self) -> float | None:
+        if not len(self._voter.store.table(BackupTarget)):
+            return None
+        self._look.set()
+        wake_unix_ms = await self._commit(_plan_schedules)
+        wait_s = POLL_S if wake_unix_ms is None else max(wake_unix_ms - clock.unix_ms(), 0) / 1000
+        return wait_s if wait_s < POLL_S else None
+
+    async def _run(self) -> None:
+        self.upkeep.begin_term()
+        async with trio.open_nursery() as nursery:
+            while True:
+                look = self._look.next
+                self.upkeep.start_due(nursery)
+                for subject in running(self._voter.store):
+                    if (run_id := status_of(subject).run.id) not in self._progress:
+                        self._progress[run_id] = BackupProgress(phase="starting")
+                        nursery.start_soon(self._follow, subject.meta.id, run_id)
+                await look.wait()
+
+    def _subject(self, subject_id: str, run_id: str) -> Subject:
+        subject = find_subject(self._voter.store, subject_id)
+        if subject is None or status_of(subject).run.id != run_id:
+            raise Refused("it is gone")
+        return subject
+
+    async def _follow(self, subject_id: str, run_id: str) -> None:
+        try:
+            result = await result_of(partial(self._carry_out, subject_id, run_id, self._progress[run_id]))
+            while True:
+                with contextlib.suppress(Refused):
+                    await self._commit(partial(plan_end, subject_id=subject_id, run_id=run_id, result=result))
+                    return
+                await trio.sleep(RETRY_S)
+        finally:
+            del self._progress[run_id]
+            self._look.set()
+
+    async def _carry_out(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
+        while self._locks.holds_back(run := status_of(subject := self._subject(subject_id, run_id)).run):
+            if run.cancelled:
+                return BackupResult(error=CANCELLED, postponed=True)
+            progress.phase = "waits while the repository is cleaned up or repaired"
+            await trio.sleep(RETRY_S / 4)
+        with self._locks.admitted(run):
+            if isinstance(subject, BackupTarget):
+                result = await self._write_state(subject, progress)
+            else:
+                result = await self._ask_host(subject_id, run_id, progress)
+            if not (result.error or run.HasField("restore")) and level_of(self._voter.store) >= RECOVERY_LEVEL:
+                progress.phase = "checking the repository"
+                await self.upkeep.check_backup(run.target, result)
+        return result
+
+    async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
+        """With the operator's password, so that it fails once a recovery would."""
+        own = own_access(self._voter.identity, target)
+        repository, labels = self._open(own), labels_of(self._voter.store, target)
+        write = partial(self._state.write, repository, own.password, labels, target, progress)
+        return await despite_locks(repository, progress, write)
+
+    async def _ask_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
+        voter, heard_s = self._voter, trio.current_time()
+        while True:
+            volume = self._subject(volume_id, run_id)
+            assert isinstance(volume, Volume)
+            run = volume.backup_status.run
+            node = voter.store.get(Node, run.node_id or volume.node_id)
+            if run.cancelled and not run.node_id and node is None:
+                return BackupResult(error=CANCELLED, postponed=True)
+            if run.load and not (run.node_id or volume.node_id):
+                progress.phase = "waits until a task of the service has a host"
+                if trio.current_time() > heard_s + PLACEMENT_S_MAX:
+                    raise Refused("no task of its service has started; see `fairway why`")
+                await trio.sleep(RETRY_S / 4)
+                continue
+            if node is None or node.state == NODE_STATE_DOWN:
+                raise Refused(f"its host {node.meta.name} is down" if node else "its host was removed")
+            if (
+                not run.node_id
+                and trio.current_time() < heard_s + RELEASE_S_MAX
+                and is_being_released(voter.store, volume)
+            ):
+                progress.phase = "waits until its tasks have stopped"
+                await trio.sleep(RETRY_S / 4)
+                continue
+            if (task := ended_staged_task(voter.store, volume)) is not None:
+                log = await self._log_words(volume, task)
+                raise Refused(f"its service has ended on the restored data: {task.status.message}{log}")
+            job = self._job(volume)
+            try:
+                state: BackupJobState = await voter.pass_on(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
+                restarts = state.progress.restarts
+                if (not run.node_id or restarts > run.restarts) and not state.HasField("result"):
+                    host_id = node.meta.id
+                    await self._commit(lambda draft: plan_progress(draft, volume_id, run_id, host_id, restarts))  # noqa: B023
+            except (Refused, grpc.aio.AioRpcError):
+                if trio.current_time() > heard_s + SILENCE_S_MAX:
+                    raise Refused(f"its host {node.meta.name} does not answer") from None
+                await trio.sleep(RETRY_S)
+                continue
+            heard_s = trio.current_time()
+            progress.CopyFrom(state.progress)
+            if state.HasField("result"):
+                if state.result.error and not state.result.postponed:
+                    state.result.error = f"on {node.meta.name}: {state.result.error}"
+                return state.result
+
+    async def _log_words(self, volume: Volume, task: Task) -> str:
+        """A drill's service is removed with its log, so its host is asked for the cause."""
+        if not drills.is_drill(volume):
+            return f"; see `fairway logs {task.app}/{task.service}`"
+        job = self._job(volume)
+        job.ended_task_id = task.meta.id
+        with contextlib.suppress(Refused, grpc.aio.AioRpcError):
+            state: BackupJobState = await self._voter.pass_on(job.run.node_id, "RunBackupJob", job, timeout=CALL_S_MAX)
+            if state.log_line:
+                return f"; its log says: {state.log_line}"
+        return ""
+
+    def _job(self, volume: Volume) -> BackupJob:
+        store, run = self._voter.store, volume.backup_status.run
+        if run.node_id:
+            return BackupJob(run=run, volume_id=volume.meta.id)
+        job = job_of(store, volume)
+        job.access.CopyFrom(host_access(self._voter.identity, find_target(store, run.target)))
+        return job
+
+
+def _plan_schedules(draft: Draft) -> None:
+    if not is_rehearsal(draft.store):
+        for plan in (runs_plan, drills, verification_plan):
+            plan.plan_schedules(draft)

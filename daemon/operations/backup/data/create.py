@@ -1,0 +1,155 @@
+"""Makes one backup of a volume of this host: its files, its dump, or both. Raises StorageFailure and OSError."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from copy import deepcopy
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.serving import NEWS_S_MAX, VolumeServing
+from daemon.operations.backup.data.hooks import Hooks
+from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.work import DUMP_FILE, Work
+from proto.data_backups_pb2 import BackupResult, BackupSnapshot
+from proto.objects_pb2 import Volume
+from proto.process import clock
+from proto.storage_pb2 import VolumeSnapshot
+from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
+from spec.volumes.storage import IMAGE, Can, capabilities, full_name
+from storage import population, volume_import
+from storage.errors import StorageFailure
+from storage.mount_sources import checked_folder
+from storage.replica import COPY_PREFIX
+from storage.restic import tags
+from storage.restic.process import ResticFailure, Write, ignore
+from storage.server_folders import server_patterns
+from storage.trees import is_empty
+
+POINT = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
+
+
+@dataclass(frozen=True)
+class BackupMaker:
+    host: Host
+    serving: VolumeServing
+    hooks: Hooks
+
+    async def back_up(self, work: Work) -> BackupResult:
+        problems: list[str] = []
+        dumps = any(each.HasField("dump") for each in work.job.hooks.values())
+        try:
+            result = await (self._dump if dumps else self._copy)(work, problems)
+        except StorageFailure as error:
+            if not problems:
+                raise
+            result = BackupResult(error=str(error))
+        if work.job.read_back and not result.error:
+            await _read_back(work, result)
+        result.error = "; ".join(filter(None, [result.error, *problems]))
+        return result
+
+    async def _dump(self, work: Work, problems: list[str]) -> BackupResult:
+        """The files come second, so that they include all that the dump refers to."""
+        job, hooked = work.job, work.hooked()
+        if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
+            advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
+            raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
+
+        async def feed(write: Write) -> None:
+            count_bytes = 0
+
+            async def counting(data: bytes) -> None:
+                nonlocal count_bytes
+                count_bytes += len(data)
+                await write(data)
+
+            await self.hooks.dump(*dumping, counting)
+            if not count_bytes:
+                raise StorageFailure("the dump command printed nothing")
+
+        job.labels.kind = DUMP
+        async with self.hooks.around(hooked, problems):
+            tell = enter_phase(work.progress, "dumping")
+            result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, tell)
+            if job.labels.link:
+                await self._add_files(work, result, dumping[1].recipe)
+        return result
+
+    async def _add_files(self, work: Work, result: BackupResult, recipe: str) -> None:
+        labels = deepcopy(work.job.labels)
+        labels.kind = FILES
+        async with self._files(work.volume) as path, contextlib.AsyncExitStack() as stack:
+            if _has_snapshots(work.volume):
+                path = await stack.enter_async_context(self._snapshot(work.volume))
+            files = await _store(work, path, labels, await trio.to_thread.run_sync(server_patterns, path, recipe))
+        tags.join(result.snapshot, files.snapshot)
+        result.error, result.added_bytes = files.error, result.added_bytes + files.added_bytes
+        result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
+
+    async def _copy(self, work: Work, problems: list[str]) -> BackupResult:
+        job, volume = work.job, work.volume
+        job.labels.link = ""
+        enter_phase(work.progress, "preparing")
+        async with self._files(volume) as path, contextlib.AsyncExitStack() as stack:
+            if job.refuse_empty and await trio.to_thread.run_sync(is_empty, path):
+                advice = f"restore it, or confirm that with `fairway volume backup {full_name(volume)} --accept-size`"
+                raise StorageFailure(f"the volume is empty, and was not at its last backup; {advice}")
+            around = self.hooks.around(work.hooked(), problems)
+            if _has_snapshots(volume):
+                async with around:
+                    job.labels.kind, path = SNAPSHOT, await stack.enter_async_context(self._snapshot(volume))
+            else:
+                job.labels.kind = LIVE if work.users() else STOPPED
+                await stack.enter_async_context(around)
+            return await _store(work, path, job.labels, [])
+
+    @contextlib.asynccontextmanager
+    async def _files(self, volume: Volume) -> AsyncIterator[Path]:
+        async with self.serving.files(volume.meta.id) as path:
+            await trio.to_thread.run_sync(checked_folder, path)
+            await trio.to_thread.run_sync(population.finish, path)
+            await trio.to_thread.run_sync(volume_import.remove_expired, path, clock.unix_ms())
+            yield path
+
+    @contextlib.asynccontextmanager
+    async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
+        """Of a volume that is being visited. One that a crash has left is deleted like any point that nobody needs."""
+        role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=POINT)
+        role.pinned.add(POINT)
+        try:
+            async with role.lock:
+                await role.driver.delete_snapshot(point)
+                await role.driver.mark(POINT)
+            yield role.driver.data_at(POINT)
+        finally:
+            role.pinned.discard(POINT)
+            with trio.move_on_after(NEWS_S_MAX, shield=True), contextlib.suppress(StorageFailure, OSError):
+                async with role.lock:
+                    await role.driver.delete_snapshot(point)
+
+
+def _has_snapshots(volume: Volume) -> bool:
+    return volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+
+
+async def _store(work: Work, path: Path, labels: BackupSnapshot, dumped: list[str]) -> BackupResult:
+    """`dumped`: patterns of the files that a dump stands for."""
+    job, tell = work.job, enter_phase(work.progress, "copying")
+    exclude = [*work.excluded(), *dumped]
+    return await work.repository.back_up_folder(path, labels, job.time_zone, tell, exclude, job.reread)
+
+
+async def _read_back(work: Work, result: BackupResult) -> None:
+    """restic does not store data again that it believes to have. Changes `result` in place."""
+    enter_phase(work.progress, "reading the backup back")
+    try:
+        for each in filter(None, (result.snapshot.id, result.snapshot.files_id)):
+            await work.repository.dump(each, "/", ignore)
+    except ResticFailure as error:
+        result.error = f"it relies on damaged data ({error}); see `fairway backup verify --from {work.job.run.target}`"
+        result.snapshot.incomplete = True

@@ -1,0 +1,151 @@
+"""Drills: a staged restore into a scratch volume, for a one-off copy of the service that reaches nothing else. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data.jobs import hooks_of, mounts_of
+from daemon.state.backups import find_target
+from daemon.state.claims import MESSAGE_CHARACTERS_MAX
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.services import is_job
+from daemon.state.tenants import tenant_of
+from daemon.state.volume_group import spec_for, users_of
+from daemon.state.volumes import bind
+from daemon.workloads.commands.jobs import once_of, spec_once
+from proto.data_backups_pb2 import BackupResult, BackupRun
+from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Volume
+from proto.rules.cron import parse
+from raft.features import RECOVERY_LEVEL
+from raft.store import Store
+from spec.volumes.backups import DUMP
+from spec.volumes.storage import IMAGE, full_name
+
+DRILLS_MAX = 2  # at once, that schedules begin
+_NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
+_REACHING = (
+    *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
+    *("devices", "device_rules", "logging"),
+)
+
+
+def is_drill(volume: Volume) -> bool:
+    return bool(volume.backup_status.run.drill_of)
+
+
+def _has_schedule(volume: Volume) -> bool:
+    return bool(volume.backup.drill_cron)
+
+
+def plan_schedules(draft: Draft) -> None:
+    volumes = draft.store.table(Volume)
+    room = DRILLS_MAX - len([*volumes.where(is_drill)])
+    for volume in sorted(volumes.where(_has_schedule), key=lambda each: each.backup_status.drill_due_unix_ms):
+        due_unix_ms = volume.backup_status.drill_due_unix_ms
+        if due_unix_ms > draft.now_unix_ms:
+            draft.wake_at(due_unix_ms)
+        elif not draft.full and (room > 0 or not due_unix_ms):
+            room -= bool(draft.isolate(volume.meta.id, _plan_schedule, draft, volume))
+
+
+def _plan_schedule(draft: Draft, volume: Volume) -> bool:
+    """Returns whether a drill begins."""
+    status, policy = volume.backup_status, volume.backup
+    following = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
+    draft.edit(volume).backup_status.drill_due_unix_ms = following or 0
+    if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
+        return False
+    try:
+        plan_drill(draft, volume)
+    except Refused as refused:
+        result = BackupResult(error=refused.message[:MESSAGE_CHARACTERS_MAX], finished_unix_ms=draft.now_unix_ms)
+        draft.edit(volume).backup_status.drill.CopyFrom(BackupRun(restore=status.good.snapshot, result=result))
+        return False
+    return True
+
+
+def drill_of(store: Store, volume: Volume) -> BackupRun | None:
+    """That is under way."""
+    runs = (each.backup_status.run for each in store.table(Volume).where(is_drill))
+    return next((each for each in runs if each.drill_of == volume.meta.id), None)
+
+
+def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
+    """Of its last good backup. One that is under way is joined. Raises Refused, and then has added nothing."""
+    store, snapshot, name = draft.store, volume.backup_status.good.snapshot, full_name(volume)
+    require_level(store, RECOVERY_LEVEL, "drills")
+    if (run := drill_of(store, volume)) is not None:
+        return run
+    if not snapshot.id:
+        raise Refused(f"volume {name} has no backup yet", Kind.NOT_POSSIBLE)
+    if (node := store.get(Node, volume.node_id)) is None:
+        raise Refused(f"volume {name} has no host", Kind.NOT_POSSIBLE)
+    find_target(store, snapshot.target, tenant_of(volume))
+    service, loads = _service_of(draft, volume), snapshot.kind == DUMP
+    if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
+        raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
+    run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
+    run.drill_of, run.load, run.staged = volume.meta.id, loads, service is not None
+    meta = Meta(id=draft.new_id(), name=f"drill-{run.id[-_NAME_CHARACTERS:].lower()}", tenant=volume.meta.tenant)
+    meta.created_unix_ms, meta.format = draft.now_unix_ms, volume.meta.format
+    scratch = Volume(meta=meta, app=(service or volume).app)
+    scratch.backup_status.run.CopyFrom(run)
+    scratch.backup_status.loading = run.staged
+    if volume.storage.driver == IMAGE:
+        scratch.storage.CopyFrom(volume.storage)
+        scratch.storage.copies = 0
+    bind(draft, scratch, node)
+    draft.create(scratch)
+    if service is not None:
+        copy = draft.create(once_of(service, draft.new_id()))
+        copy.spec.CopyFrom(_cut_off(store, service, volume, meta.name))
+    return run
+
+
+def _service_of(draft: Draft, volume: Volume) -> Service | None:
+    """The one that loads its dump, or has other commands for it, or writes to it."""
+    hooked = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
+
+    def rank(service: Service) -> tuple[bool, bool, bool, str]:
+        hooks, mounts = hooked.get(service.meta.id), mounts_of(draft.store, service, volume)
+        only_reads = all(each.read_only for each in mounts)
+        return not (hooks and hooks.HasField("load")), hooks is None, only_reads, service.meta.name
+
+    users = (service for service, _ in users_of(draft, volume) if not (service.removing or is_job(service.spec)))
+    return min(users, key=rank, default=None)
+
+
+def _cut_off(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
+    """Without network, devices and reservations. Its other volumes are empty, and paths of the host read-only."""
+    own, targets = spec_for(service, volume), {each.target for each in mounts_of(store, service, volume)}
+    spec = spec_once(ServiceSpec(resources=own.resources))
+    for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
+        spec.resources.ClearField(name)
+    spec.container.CopyFrom(own.container)
+    for name in (*_REACHING, "network_shared", "post_start", "pre_stop"):
+        spec.container.ClearField(name)  # type: ignore[arg-type]
+    for mount in spec.container.mounts:
+        if mount.target in targets:
+            mount.source = scratch
+        elif mount.kind == Mount.KIND_BIND:
+            mount.read_only = True
+        elif mount.kind in (Mount.KIND_VOLUME, Mount.KIND_REMOTE):
+            mount.CopyFrom(Mount(kind=Mount.KIND_VOLUME, target=mount.target))
+    hooked = any(each.meta.id == service.meta.id for each, _ in hooks_of(store, volume))
+    if hooked:
+        spec.backup.CopyFrom(service.spec.backup)
+    spec.backup.volume = scratch
+    return spec
+
+
+def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
+    """`scratch` is changed in place. `run` has its result."""
+    for service, _ in users_of(draft, scratch):
+        draft.edit(service).removing = True
+    scratch.removing, scratch.backup_status.loading = True, False
+    if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
+        status = draft.edit(volume).backup_status
+        status.drill.CopyFrom(run)
+        status.drill.result.error = run.result.error.replace(full_name(scratch), full_name(volume))  # in its advice
+        if not run.result.error:
+            status.restored.CopyFrom(run)

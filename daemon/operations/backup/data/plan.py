@@ -1,0 +1,279 @@
+"""When backups begin, and what their ends change. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data.drills import plan_drill_end
+from daemon.operations.backup.data.jobs import restart_mounters, restart_users
+from daemon.operations.backup.data.verification_plan import plan_recheck
+from daemon.state.backup_retention import has_shrunk, remember
+from daemon.state.backups import Subject, find_target, policy_of, shrinking_words, status_of
+from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
+from daemon.state.draft import Draft
+from daemon.state.lookup import find_volume
+from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
+from daemon.state.storage_changes import require
+from daemon.state.tenants import tenant_of
+from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
+from proto.data_backups_pb2 import (
+    BackUpClusterRequest,
+    BackupResult,
+    BackupRun,
+    BackupTarget,
+    BackUpVolumeRequest,
+    StartedBackups,
+)
+from proto.objects_pb2 import Volume
+from proto.rules.cron import parse
+from raft.store import Store
+from spec.problems import At, Findings
+from spec.volumes.backups import DUMP, check_policy
+from spec.volumes.storage import Can, full_name, volume_and_slots
+
+RUNS_MAX = 256  # at once, that schedules begin
+RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
+RETRY_MS_MIN, RETRY_MS_MAX = 120_000, 3_600_000
+STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
+INCOMPLETE_MAX = 100
+CHANGING = "is being moved, converted or restored"
+STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
+
+
+def is_scheduled(subject: Subject) -> bool:
+    policy = policy_of(subject)
+    return policy is not None and bool(policy.cron)
+
+
+def is_running(subject: Subject) -> bool:
+    return status_of(subject).HasField("run")
+
+
+def running(store: Store) -> list[Subject]:
+    return [*store.table(Volume).where(is_running), *store.table(BackupTarget).where(is_running)]
+
+
+def find_subject(store: Store, subject_id: str) -> Subject | None:
+    return store.get(Volume, subject_id) or store.get(BackupTarget, subject_id)
+
+
+def why_no_data(volume: Volume) -> str:
+    """Why there is nothing to back up, to follow its name; empty where there is."""
+    status = volume.backup_status
+    if volume.removing:
+        return "is being removed"
+    if status.awaited or status.loading:
+        return "waits for a restore"
+    return "" if has_held_data(volume) and not is_lost(volume) else "has no data yet"
+
+
+def why_not_now(volume: Volume) -> str:
+    if volume.HasField("search"):
+        return "is missing its data"
+    return CHANGING if is_changing(volume) else ""
+
+
+def is_changing(volume: Volume) -> bool:
+    return volume.HasField("move") or volume.HasField("conversion") or volume.HasField("restore")
+
+
+def _next_moment(subject: Subject, after_unix_ms: int) -> int:
+    policy = policy_of(subject)
+    return (policy and policy.cron and parse(policy.cron, policy.time_zone).next_after(after_unix_ms)) or 0
+
+
+def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False) -> BackupRun:
+    run = BackupRun(id=draft.new_id(), target=target, started_unix_ms=draft.now_unix_ms, scheduled=scheduled)
+    status_of(draft.edit(subject)).run.CopyFrom(run)
+    return run
+
+
+def plan_schedules(draft: Draft) -> None:
+    """Begins the backups that are due. Moments that were missed are made up for once."""
+    store = draft.store
+    runs = Counter(map(_share_of, running(store)))
+    subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
+    for subject in sorted(subjects, key=lambda each: status_of(each).due_unix_ms):
+        if draft.full:
+            break
+        if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
+            draft.wake_at(due_unix_ms)
+            break
+        has_room = runs[_share_of(subject)] < RUNS_OF_SHARE_MAX and runs.total() < RUNS_MAX
+        if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, has_room):
+            runs[_share_of(subject)] += 1
+
+
+def _share_of(subject: Subject) -> tuple[str, str]:
+    return subject.meta.tenant, status_of(subject).run.target or (policy_of(subject) or BackupPolicy()).target
+
+
+def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
+    """Plans a subject that is due, or has no time yet. Returns whether a run begins."""
+    status, policy = status_of(subject), policy_of(subject)
+    assert policy is not None
+    if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
+        status_of(draft.edit(subject)).due_unix_ms = _next_moment(subject, draft.now_unix_ms)
+        return False
+    if not status.owed_since_unix_ms:
+        status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
+    if not has_room or is_running(subject) or (isinstance(subject, Volume) and why_not_now(subject)):
+        return False
+    _begin(draft, subject, policy.target, scheduled=True)
+    return True
+
+
+def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -> None:
+    stored = find_subject(draft.store, subject_id)
+    if stored is None or status_of(stored).run.id != run_id:
+        return
+    subject = draft.edit(stored)
+    status, policy = status_of(subject), policy_of(subject)
+    status.last.CopyFrom(status.run)
+    status.ClearField("run")
+    run = status.last
+    run.result.CopyFrom(result)
+    result = run.result
+    result.error, result.finished_unix_ms = result.error[:MESSAGE_CHARACTERS_MAX], draft.now_unix_ms
+    if result.HasField("snapshot"):
+        result.snapshot.target, result.snapshot.unix_ms = run.target, run.started_unix_ms
+        result.snapshot.bytes, result.snapshot.files = result.bytes, result.files
+        result.snapshot.manual = not run.scheduled
+        del result.snapshot.images[:]
+    if run.HasField("restore"):
+        assert isinstance(subject, Volume)
+        _end_restore(draft, subject, run)
+        return
+    if not result.error and (target := draft.store.table(BackupTarget).unique("name", run.target)) is not None:
+        plan_recheck(draft, target)
+    if result.snapshot.incomplete:
+        status.incomplete_ids[:] = [*status.incomplete_ids, result.snapshot.id][-INCOMPLETE_MAX:]
+        status.retention_due = True
+    if policy is not None and policy.target != run.target:
+        return  # a backup on the side says nothing of the regular ones
+    following = _next_moment(subject, draft.now_unix_ms)
+    if result.postponed:
+        status.due_unix_ms = following if run.cancelled else status.due_unix_ms
+    elif result.error:
+        status.failure, status.failures = result.error, status.failures + 1
+        wait_ms = min(RETRY_MS_MIN << min(status.failures - 1, 10), RETRY_MS_MAX)
+        status.due_unix_ms = min(following, draft.now_unix_ms + wait_ms)
+    else:
+        first = (status.good.snapshot.series, status.good.snapshot.target) != (result.snapshot.series, run.target)
+        if isinstance(subject, Volume):
+            _judge_size(subject, run)
+        remember(status, [*([] if first else status.known), result.snapshot], policy)
+        status.good.CopyFrom(result)
+        if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
+            following = status.due_unix_ms  # for a change that this state may lack
+        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, following
+        status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
+        if isinstance(subject, Volume):
+            _let_state_follow(draft, run.target, first)
+
+
+def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
+    """Changes the volume in place."""
+    status = volume.backup_status
+    if run.drill_of:
+        plan_drill_end(draft, volume, run)
+    elif run.result.error and run.restarts:
+        restart_users(draft, volume, f"the restore of volume {volume.meta.name} has failed")
+    elif not run.result.error:
+        status.awaited = status.loading = False
+        if run.path:
+            restart_mounters(draft, volume, run.path)
+        elif run.load or run.restore.kind != DUMP:
+            status.restored.CopyFrom(run)
+
+
+def _judge_size(volume: Volume, run: BackupRun) -> None:
+    """Compares a new backup with the last one of full size. Changes both arguments in place."""
+    status, made = volume.backup_status, run.result.snapshot
+    before = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
+    if not status.HasField("before_shrinking"):  # earlier versions did not note the size in the snapshot
+        before.bytes, before.files = status.good.bytes, status.good.files
+    made.shrunk = not run.accept_size and before.target == made.target and has_shrunk(made, before)
+    status.ClearField("before_shrinking")
+    if made.shrunk:
+        status.before_shrinking.CopyFrom(before)
+        run.result.warnings.append("; ".join(shrinking_words(volume, made)))
+
+
+def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
+    """Data are of little use without the app, the secrets and the images of their time. After a volume's first backup
+    to a target, every stored state must know where to find it."""
+    for target in draft.store.table(BackupTarget).where(is_scheduled):
+        is_old = draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX
+        if (first or (is_old and target.meta.name == name)) and not target.status.failure:
+            draft.edit(target).status.due_unix_ms = draft.now_unix_ms
+
+
+def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
+    """A volume; or those of all tasks, if it only stands for them."""
+    beside = store.table(Volume).by("app", (named.meta.tenant, named.app))
+    slots = [each for each in volume_and_slots(named, beside) if each.meta.id != named.meta.id]
+    unused = not named.node_id and not named.backup_status.awaited
+    yield from sorted(slots, key=full_name) if slots and unused else [named]
+
+
+def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
+    """A backup that is under way is joined. Raises Refused."""
+    reply = StartedBackups()
+    if not request.cancel:
+        refuse_in_rehearsal(draft.store, TARGET_WRITES)
+    for volume in with_slots(draft.store, find_volume(draft.store, request.volume)):
+        name, run = full_name(volume), volume.backup_status.run
+        target = request.target or volume.backup.target
+        if request.cancel and run.id:
+            draft.edit(volume).backup_status.run.cancelled = True
+        elif request.cancel:
+            reply.problems.append(f"no backup or restore of volume {name} is under way")
+            continue
+        elif not target:
+            raise Refused(f"volume {name} has no x-fairway.backup; name a target with --to")
+        elif why := why_no_data(volume) or why_not_now(volume):
+            reply.problems.append(f"volume {name} {why}")
+            continue
+        elif run.id and (run.target != target or run.HasField("restore")):
+            reply.problems.append(f"another backup or restore of volume {name} is under way")
+            continue
+        elif not run.id:
+            require(draft, volume, Can.FILES, "be backed up")
+            run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
+        else:
+            draft.edit(volume).backup_status.run.scheduled = False  # so that retention spares it
+        if request.accept_size:
+            draft.edit(volume).backup_status.run.accept_size = True
+        started = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+        if run.node_id and not request.cancel:
+            started.warnings.append(f"a backup of volume {name} was under way already, and may lack the latest changes")
+    if not reply.runs:
+        raise Refused("; ".join(reply.problems), Kind.NOT_POSSIBLE)
+    return reply
+
+
+def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:
+    """What the request leaves out stays as it is, or gets its default. Raises Refused."""
+    check_policy(request.policy, at := At(Findings()))
+    if at.findings.problems:
+        raise Refused("; ".join(map(str, at.findings.problems)))
+    target = draft.edit(find_target(draft.store, request.policy.target))
+    status, reply = target.status, StartedBackups()
+    if request.stop:
+        target.ClearField("policy")
+        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, 0
+        return reply
+    refuse_in_rehearsal(draft.store, TARGET_WRITES)
+    if not target.HasField("policy"):
+        target.policy.CopyFrom(STATE_POLICY)
+    if request.policy.HasField("keep"):
+        target.policy.ClearField("keep")
+        status.retention_due = status.HasField("good")
+    target.policy.MergeFrom(request.policy)
+    run = status.run if is_running(target) else _begin(draft, target, target.meta.name)
+    reply.runs.add(subject_id=target.meta.id, name="the cluster's state", run=run)
+    return reply

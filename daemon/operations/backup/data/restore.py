@@ -1,0 +1,206 @@
+"""Restores one backup into a volume of this host. Raises StorageFailure, Refused and OSError.
+
+A staged restore builds the new data beside the old ones, and lets the service's own tasks start on them while they get
+no traffic: once to load the dump, and once more to show that the result works. Only then do the two folders change
+places, under the running task. The leader replaces the tasks whenever the host asks for it, and after any failure.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.agent.tasks.restore_gate import DumpGate, Stage
+from daemon.agent.volumes.importing import VolumeImports
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
+from daemon.operations.backup.data.hooks import Hooked, Hooks
+from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.work import DUMP_FILE, Work
+from daemon.state.volumes import uses
+from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
+from proto.objects_pb2 import DESIRED_STATE_RUNNING, Volume
+from proto.process import clock, durable
+from proto.volume_data_pb2 import VolumeTarget
+from spec.volumes.backup_recipes import RECIPES
+from spec.volumes.backups import DUMP
+from storage import server_folders, volume_import
+from storage.errors import NotFound, StorageFailure
+from storage.mount_sources import checked_folder
+from storage.restic.process import ResticFailure, Write
+
+POLL_S = 0.25
+SETTLE_S = 3.0  # a service without a health check is ready at once
+TASK_S_MAX = 600.0  # until a task is ready, or has stopped
+
+
+@dataclass(frozen=True)
+class Restorer:
+    """`may_have`: whether a task may still have processes here."""
+
+    view: HostView
+    imports: VolumeImports
+    hooks: Hooks
+    gate: DumpGate
+    may_have: Callable[[str], bool]
+
+    async def restore(self, work: Work) -> BackupResult:
+        try:
+            return await self._restore(work)
+        except (Refused, ResticFailure) as error:
+            if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
+                raise
+            verify = f"`fairway backup verify --from {work.job.run.target}`"
+            raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
+
+    async def _restore(self, work: Work) -> BackupResult:
+        run, volume = work.job.run, work.volume
+        target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
+        if run.staged or run.path:
+            async with self.imports.beside(target) as path:
+                return await (self._staged if run.staged else _one_path)(work, path)
+        if run.load:
+            return await self._load(work, await self._ready_task(work, lambda task_id: True))
+        await self.imports.fill(target, lambda path: _as_files(work, path))
+        return BackupResult()
+
+    async def _staged(self, work: Work, path: Path) -> BackupResult:
+        run, result = work.job.run, BackupResult()
+        fresh = await _unpack(work, path, work.excluded() if run.load else [])
+        settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if run.load else []
+        await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
+        async with self._stage(work) as stage:
+            await self._stop(work, stage)
+            if run.load:
+                task_id, hooks = await self._start(work, stage, fresh)
+                self.gate.end_checks(task_id)
+                result = await self._load(work, (task_id, hooks))
+                await self._stop(work, stage)
+                await trio.to_thread.run_sync(server_folders.put_back_settings, fresh, settings)
+            await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
+            task_id, hooks = await self._start(work, stage, fresh)
+            await self.hooks.check(task_id, hooks, drill=bool(run.drill_of))
+            await trio.sleep(SETTLE_S)
+            if task_id not in self.gate.held:
+                raise StorageFailure("its service has not stayed healthy on the restored data")
+            volume_import.put_in_place(path, replace=True)
+            stage.folder = path
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(volume_import.commit, path)
+            if run.load and hooks.recipe in RECIPES and (note := RECIPES[hooks.recipe].note):
+                result.warnings.append(note)
+            keeps = not work.volume.backup_status.loading
+            if keeps and (kept := await trio.to_thread.run_sync(volume_import.keep_replaced, path, clock.unix_ms())):
+                days = volume_import.REPLACED_MS // 86_400_000
+                result.warnings.append(f"what the dump has replaced stays for {days} days in {kept} on its host")
+        return result
+
+    @contextlib.asynccontextmanager
+    async def _stage(self, work: Work) -> AsyncIterator[Stage]:
+        job, volume_id = work.job, work.volume.meta.id
+        stage = self.gate.stages[volume_id] = Stage(
+            frozenset(filter(lambda key: _serves(job.run, job.hooks[key]), job.hooks))
+        )
+        try:
+            yield stage
+        except Exception:
+            with contextlib.suppress(StorageFailure):
+                await self._stop(work, stage)  # or it would write to the folder while that is removed
+            raise
+        finally:
+            del self.gate.stages[volume_id]
+
+    async def _stop(self, work: Work, stage: Stage) -> None:
+        """Has the tasks of the volume replaced. Their successors wait until the stage has a folder."""
+        enter_phase(work.progress, "stopping the service")
+        stage.folder = None
+        work.progress.restarts += 1
+
+        def has_stopped() -> bool:
+            run = (self.view.volume(work.volume.meta.id) or Volume()).backup_status.run
+            tasks = (each for each in self.view.tasks if uses(each, work.volume))
+            going = {each.meta.id for each in tasks if each.desired != DESIRED_STATE_RUNNING} | stage.task_ids
+            heard = run.id != work.job.run.id or run.restarts >= work.progress.restarts
+            return heard and not any(map(self.may_have, going))
+
+        with trio.move_on_after(TASK_S_MAX):
+            while not has_stopped():  # noqa: ASYNC110 only during a restore
+                await trio.sleep(POLL_S)
+            return
+        raise StorageFailure(f"its tasks have not stopped within {TASK_S_MAX / 60:.0f} minutes")
+
+    async def _start(self, work: Work, stage: Stage, folder: Path) -> Hooked:
+        stage.folder = folder
+        return await self._ready_task(work, stage.task_ids.__contains__)
+
+    async def _ready_task(self, work: Work, is_meant: Callable[[str], bool]) -> Hooked:
+        enter_phase(work.progress, "waits until the service is healthy")
+        with trio.move_on_after(TASK_S_MAX):
+            while True:
+                ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
+                for task_id, hooks in work.hooked():
+                    if task_id in ready and is_meant(task_id) and _serves(work.job.run, hooks):
+                        return task_id, hooks
+                await trio.sleep(POLL_S)
+        why = next((f" ({each.status.message})" for each in work.users() if each.status.message), "")
+        raise StorageFailure(f"no task of its service has become healthy within {TASK_S_MAX / 60:.0f} minutes{why}")
+
+    async def _load(self, work: Work, loading: Hooked) -> BackupResult:
+        tell = enter_phase(work.progress, "loading")
+
+        async def feed(write: Write) -> None:
+            async def counting(data: bytes) -> None:
+                await write(data)
+                tell(work.progress.bytes + len(data), 0)
+
+            await work.repository.dump(work.job.run.restore.id, f"/{DUMP_FILE}", counting)
+
+        await self.hooks.load(*loading, feed)
+        return BackupResult(bytes=work.progress.bytes)
+
+
+def _serves(run: BackupRun, hooks: BackupHooks) -> bool:
+    """Whether the service with these commands takes part in the restore."""
+    return hooks.HasField("load") or not run.load
+
+
+async def _unpack(work: Work, path: Path, exclude: list[str], only: str = "") -> Path:
+    """Puts the files of the backup beside the volume's data at `path`, and returns their folder."""
+    snapshot = work.job.run.restore
+    fresh = await trio.to_thread.run_sync(volume_import.make_beside, path)
+    if files_id := snapshot.files_id if snapshot.kind == DUMP else snapshot.id:
+        tell, top = enter_phase(work.progress, "restoring"), f"/{fresh.name}/"
+        await work.repository.restore(
+            files_id, fresh.parent, tell, [top + each for each in exclude], only and top + only
+        )
+    if snapshot.kind == DUMP or only:
+        await trio.to_thread.run_sync(volume_import.make_top, path)
+    await trio.to_thread.run_sync(checked_folder, fresh)
+    return fresh
+
+
+async def _as_files(work: Work, path: Path) -> None:
+    """A dump becomes a file among the others."""
+    fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
+    if snapshot.kind == DUMP:
+        await work.repository.restore(snapshot.id, fresh.parent, enter_phase(work.progress, "restoring the dump"))
+        await trio.to_thread.run_sync(volume_import.add_file, fresh.with_name(DUMP_FILE), fresh)
+    await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
+
+
+async def _one_path(work: Work, path: Path) -> BackupResult:
+    run = work.job.run
+    fresh = await _unpack(work, path, [], run.path)
+    await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
+    try:
+        await trio.to_thread.run_sync(volume_import.put_path_in_place, path, run.path, run.replace)
+    except NotFound as error:
+        if run.restore.kind != DUMP:
+            raise
+        advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
+        raise NotFound(f"{error} beside its dump; {advice}") from None
+    return BackupResult()

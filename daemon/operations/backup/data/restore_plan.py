@@ -1,0 +1,334 @@
+"""Which snapshot a restore takes, into which volume, and on which host. Pure; raises Refused."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from daemon.leader.orchestration.placement.census import Census
+from daemon.leader.orchestration.placement.filters import availability_refusals
+from daemon.leader.orchestration.placement.scheduler import Candidate
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data.jobs import hooks_of
+from daemon.operations.backup.data.plan import CHANGING, is_changing, is_running
+from daemon.state.backup_histories import choices, require_one_history
+from daemon.state.backups import series_of
+from daemon.state.claims import has_held_data, needs_claim
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.lookup import find_node
+from daemon.state.services import follows_hosts, has_own_volumes
+from daemon.state.storage_changes import require
+from daemon.state.tenants import host_refusal
+from daemon.state.volume_group import users_of
+from daemon.state.volume_release import is_scaled_away
+from daemon.state.volumes import bind, check_unused
+from daemon.workloads.commands.standalone import new_volume
+from daemon.workloads.commands.volume_import import volume_to_fill
+from daemon.workloads.commands.volumes import give_up_data, is_template
+from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
+from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
+from proto.volume_data_pb2 import VolumeTarget
+from raft.cluster_level import level_of
+from raft.features import RECOVERY_LEVEL
+from raft.store import Store
+from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
+from spec.volumes.storage import Can, full_name
+from spec.words import names_text, utc_text
+
+PATH_BYTES_MAX = 4096
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """One volume to restore. `volume`: as it is stored, or only its name and tenant."""
+
+    volume: Volume
+    snapshot: BackupSnapshot
+    passed_over: int = 0  # newer backups that are damaged
+    earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
+    lost: BackupSnapshot | None = None  # a newer one that the cluster has made, and the repository does not list
+
+
+def choose(
+    snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
+) -> BackupSnapshot:
+    """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made and that
+    is not known to be damaged."""
+    name = full_name(volume)
+    if request.snapshot:
+        found = [each for each in snapshots if each.id.startswith(request.snapshot)]
+        if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
+            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway volume backups {name}`"
+            raise Refused(words, Kind.NOT_FOUND)
+        return found[0]
+    whole = [each for each in snapshots if not each.incomplete and (request.cluster or not each.foreign)]
+    if request.at_unix_ms:
+        whole = [each for each in whole if each.unix_ms // 1000 <= request.at_unix_ms // 1000]
+    if request.cluster:
+        require_one_history(whole)
+    whole = [each for each in whole if not each.damaged] or whole
+    if whole and not request.at_unix_ms:
+        whole = [each for each in whole if each.history == whole[-1].history]
+        for series in (series_of(volume), volume.backup_status.good.snapshot.series):
+            if own := [each for each in whole if each.series == series]:
+                return own[-1]
+    if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
+        raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
+    if not whole:
+        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
+        reset = f"; to start empty: `fairway volume reset {name}`" * (
+            lacks_data(volume) and not (snapshots or request.target)
+        )
+        raise Refused(words + reset, Kind.NOT_FOUND)
+    return whole[-1]
+
+
+def wanted_of(
+    snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
+) -> Wanted:
+    """As `choose`, with what the operator must know of the backups that it passes over."""
+    chosen = choose(snapshots, volume, target, request)
+    if request.snapshot:
+        return Wanted(volume, chosen)
+    if chosen.unix_ms < volume.backup_status.adopted_unix_ms and not (request.cluster or request.name):
+        name = full_name(volume)
+        raise Refused(
+            f"volume {name} has adopted other data since its backup of {utc_text(chosen.unix_ms)}. Choose one of "
+            f"`fairway volume backups {name}` with --backup ID, or those of an earlier cluster with --cluster",
+            Kind.NOT_POSSIBLE,
+        )
+    damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
+    earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
+    good = volume.backup_status.good.snapshot
+    meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
+    is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
+    before = earlier[-1] if earlier and not chosen.earlier_volume else None
+    return Wanted(volume, chosen, damaged, before, good if is_lost else None)
+
+
+def lacks_data(volume: Volume) -> bool:
+    status = volume.backup_status
+    sought = volume.HasField("search") and bool(volume.node_id)  # after a restore, also those without data are sought
+    return not volume.removing and (status.awaited or status.loading or sought)
+
+
+def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
+    """Its host was removed, and its lease has yet to run out."""
+    return bool(volume.node_id) and volume.node_id not in nodes and not volume.removing
+
+
+def waiting_volumes(store: Store) -> list[Volume]:
+    """Those that `restore --all` is for."""
+    nodes = store.table(Node).by_id()
+    lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
+    return sorted((each for each in lacking if not is_running(each)), key=full_name)
+
+
+def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
+    """Whether it is about to turn out if its data are lost. Right after `fairway restore`, no host is ready yet."""
+    asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
+    unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
+    return not asked or unanswered or is_orphaned(volume, nodes)
+
+
+def plan_restore(draft: Draft, wanted: Wanted, request: RestoreVolumeRequest) -> StartedBackups.Started:
+    volume = _destination(draft, wanted.volume, request.name)
+    run = _begin(draft, volume, wanted.snapshot, request, draft.store.table(Node).by_id())
+    warnings = _warnings(draft, volume, wanted, request)
+    return StartedBackups.Started(subject_id=volume.meta.id, name=full_name(volume), run=run, warnings=warnings)
+
+
+def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolumeRequest) -> Iterator[str]:
+    run = volume.backup_status.run
+    if wanted.passed_over:
+        yield f"this is the newest backup that is whole; {wanted.passed_over} newer ones are damaged"
+    if (lost := wanted.lost) is not None:
+        yield (
+            f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
+            f"cannot be read; this is an older one. See `fairway backup verify --from {lost.target}`"
+        )
+    if (earlier := wanted.earlier) is not None:
+        yield (
+            f"this backup was made after volume {full_name(wanted.volume)} was created anew, reset or adopted. For the "
+            f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
+        )
+    if run.load and not run.staged and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL:
+        yield "this dump was made without the volume's other files, so it is loaded over the present data"
+    for service, hooks in hooks_of(draft.store, volume) if run.load else ():
+        if hooks.HasField("load") and not service.spec.replicas and not follows_hosts(service.spec):
+            yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
+
+
+def _scale_advice(service: Service, volume: Volume) -> str:
+    slot = volume.meta.name.rpartition(".")[2]
+    count = slot if slot.isdecimal() and has_own_volumes(service.spec) else "1"
+    return f"`fairway scale {service.app}/{service.meta.name}={count}`"
+
+
+def _check_loader(draft: Draft, volume: Volume) -> None:
+    """A service that is scaled to 0 may be about to start. One that runs with fewer tasks is not waited for."""
+    for service, hooks in hooks_of(draft.store, volume):
+        runs = service.spec.replicas and not follows_hosts(service.spec)
+        if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
+            words = f"volume {full_name(volume)} has no task that could load its dump"
+            raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
+
+
+def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
+    """To be changed in place."""
+    app, _, name = (other_name or full_name(source)).rpartition("/")
+    tenant = source.meta.tenant
+    if not app and draft.store.table(Volume).unique("name", (tenant, app, name)) is None:
+        return new_volume(draft, tenant, name)
+    target = VolumeTarget(app=app, volume=name)
+    before, volume = volume_to_fill(draft.store, target, draft.now_unix_ms, draft.new_id, tenant)
+    if volume.meta.tenant != tenant:
+        raise Refused(f"app {app} is of another tenant; choose one with --tenant")
+    return draft.create(volume) if before is None else draft.edit(before)
+
+
+def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
+    name = full_name(volume)
+    if is_running(volume):
+        words = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
+        raise Refused(words, Kind.NOT_POSSIBLE)
+    if is_changing(volume):
+        raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
+    if is_orphaned(volume, nodes) and not volume.HasField("search"):
+        words = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
+        raise Refused(words, Kind.NOT_POSSIBLE)
+    if not volume.HasField("search") or replace:
+        return
+    finds = volume.search.finds
+    if unsure := sorted(node.meta.name for each, node in nodes.items() if each not in finds or finds[each].kind):
+        raise Refused(
+            f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
+            "remove it with `fairway node rm --force NODE`; --replace restores regardless",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _begin(
+    draft: Draft, volume: Volume, snapshot: BackupSnapshot, request: RestoreVolumeRequest, nodes: Mapping[str, Node]
+) -> BackupRun:
+    name, status = full_name(volume), volume.backup_status
+    _check_restorable(volume, request.replace, nodes)
+    require(draft, volume, Can.FILES, "be restored")
+    if is_template(draft, volume):
+        raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
+    if not request.node:
+        _check_slot_has_host(draft, volume, nodes)
+    if request.path and lacks_data(volume):
+        raise Refused(f"volume {name} is missing its data; restore all of it, or the path with --as", Kind.NOT_POSSIBLE)
+    if searched := volume.HasField("search"):
+        give_up_data(draft, volume, f"volume {volume.meta.name} is restored")
+    empty = not has_held_data(volume) or status.awaited or status.loading
+    users = [service for service, _ in users_of(draft, volume)]
+    run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
+    run.replace, run.path = request.replace, _checked_path(draft, snapshot, request)
+    loading = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
+    loads = run.load = snapshot.kind == DUMP and bool(loading) and not run.path
+    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(each.recipe for each in loading))
+    if loads:
+        _check_loader(draft, volume)
+    if request.in_place and not loads:
+        raise Refused("--in-place is for a dump that a service loads")
+    if not run.path and snapshot.kind == DUMP and not loads and not (request.name and not users):
+        raise Refused(
+            f"the backup is a dump, and no service of volume {name} has x-fairway.backup.load. Deploy one, or get the "
+            "dump as a file in a new volume with --as NAME",
+            Kind.NOT_POSSIBLE,
+        )
+    if loads and not empty and not request.replace:
+        raise Refused(f"volume {name} already contains data; use --replace to overwrite it", Kind.NOT_POSSIBLE)
+    if not (loads or searched or run.path):
+        check_unused(volume, draft.store.table(Task).by("node", volume.node_id))
+    wanted = find_node(draft.store, request.node) if request.node else None
+    if wanted is not None and volume.node_id not in ("", wanted.meta.id):
+        raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
+    if not volume.node_id and (wanted is not None or not loads):
+        bind(draft, volume, wanted or _host_for(draft, volume, nodes))
+    status.awaited, status.loading = empty and not (loads or run.path), empty and loads
+    status.run.CopyFrom(run)
+    return run
+
+
+def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
+    """A global service has a volume for each host, and no task would ever mount that of a removed one."""
+    stem, _, slot = (name := full_name(volume)).rpartition(".")
+    users = [service for service, _ in users_of(draft, volume)]
+    hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
+    if users and all(follows_hosts(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
+        others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
+        raise Refused(
+            f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
+            f"host ({others}) with `fairway volume restore {name} --as {stem}.NUMBER --replace`, then remove it",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _checked_path(draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest) -> str:
+    if not request.path:
+        return ""
+    require_level(draft.store, RECOVERY_LEVEL, "restores of single files")
+    path = posixpath.normpath(request.path).lstrip("/")
+    if not is_relative_path(path) or len(path.encode()) > PATH_BYTES_MAX:
+        raise Refused(f"--path {request.path[:64]!r} must name a file or folder within the volume")
+    if snapshot.kind == DUMP and not snapshot.files_id:
+        raise Refused("the backup is a dump without files; get it as a file with --as NAME", Kind.NOT_POSSIBLE)
+    return path
+
+
+def _is_staged(
+    draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest, empty: bool, recipe: bool
+) -> bool:
+    """A dump without the volume's other files must not replace them."""
+    if request.in_place and recipe:
+        raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
+    whole = empty or bool(snapshot.files_id)
+    if recipe and not whole:
+        words = "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
+        raise Refused(words, Kind.NOT_POSSIBLE)
+    return whole and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL
+
+
+def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
+    """One on which its tasks can run: where their other volumes are, or else where the fewest volumes are."""
+    users = [*users_of(draft, volume)]
+    for _, together in users:
+        for other in together:
+            if other.node_id in nodes and not other.HasField("search"):
+                return nodes[other.node_id]
+    why_not = dict(_refusals(draft, volume, nodes))
+    if not (able := nodes.keys() - why_not.keys()):
+        reasons = "; ".join(sorted(f"{nodes[each].meta.name} {why}" for each, why in why_not.items())[:5])
+        raise Refused(
+            f"no host can take volume {full_name(volume)}: {reasons}. Name one with --node", Kind.NOT_POSSIBLE
+        )
+    counts = dict.fromkeys(nodes, 0)
+    for each in draft.volumes():
+        counts[each.node_id] = counts.get(each.node_id, 0) + 1
+    return nodes[min(able, key=lambda each: (counts[each], nodes[each].meta.name))]
+
+
+def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
+    """Node ids, each with what speaks against it."""
+    slot = volume.meta.name.rpartition(".")[2]
+    for service, _ in users_of(draft, volume):
+        task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)
+        task.meta.tenant, task.generation = service.meta.tenant, service.generation
+        task.slot = int(slot) if slot.isdecimal() else 1
+        for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
+            if follows_hosts(service.spec) and node.network.ordinal != task.slot:
+                yield node.meta.id, "has a task and a volume of its own"
+            elif against:
+                yield node.meta.id, against[0].verb_one
+    for node_id, node in nodes.items():
+        if refusal := next(iter(availability_refusals(node)), None):
+            yield node_id, refusal.verb_one
+        elif why := host_refusal(node, volume.meta.tenant):
+            yield node_id, f"is {why}"
+        elif needs_claim(volume) and (refusal := draft.pools.refusal(node, [volume])):
+            yield node_id, refusal.verb_one

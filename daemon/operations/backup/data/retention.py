@@ -1,0 +1,157 @@
+"""Removes the snapshots that are no longer to be kept. Only the leader does, so hosts never prune at once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data.plan import find_subject
+from daemon.operations.backup.data.verification_plan import plan_recheck
+from daemon.state.backup_retention import annotate, backups_words, expired, remember
+from daemon.state.backups import Subject, policy_of, series_of, status_of
+from daemon.state.draft import Draft
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
+from proto.objects_pb2 import Volume
+from raft.store import Store
+from spec.volumes.backups import ID_CHARACTERS, IMAGE, STATE
+from storage.restic.repository import Repository
+
+PRUNE_EVERY_MS = 86_400_000
+
+
+class Cleanup(NamedTuple):
+    """What retention has found of one series, and what it has removed of that."""
+
+    subject: Subject
+    series: list[BackupSnapshot]
+    removed: list[BackupSnapshot]
+
+
+def _is_due(subject: Subject) -> bool:
+    return status_of(subject).retention_due
+
+
+def due_at(store: Store, target: BackupTarget) -> list[Subject]:
+    """Those that have new snapshots there, or a new `keep`."""
+
+    def target_of(volume: Volume) -> str:
+        return volume.backup.target or volume.backup_status.last.target
+
+    volumes = (each for each in store.table(Volume).where(_is_due) if target_of(each) == target.meta.name)
+    return [*volumes, *filter(_is_due, [target])]
+
+
+def wants_prune(target: BackupTarget, now_unix_ms: int) -> bool:
+    return target.unpruned and now_unix_ms - target.pruned_unix_ms >= PRUNE_EVERY_MS
+
+
+async def forget_expired(
+    repository: Repository, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
+) -> list[Cleanup]:
+    """Raises ResticFailure, OSError."""
+    own = [each for each in await repository.snapshots() if each.cluster_id == cluster_id]
+    for subject in subjects:
+        for each in own:
+            if not each.incomplete and each.id.startswith(tuple(status_of(subject).incomplete_ids)):
+                await repository.unlock()
+                await repository.mark_incomplete(each)
+    cleanups = [_cleanup(subject, own, now_unix_ms) for subject in subjects]
+    await forget(repository, own, [each for cleanup in cleanups for each in cleanup.removed])
+    return cleanups
+
+
+async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed: Sequence[BackupSnapshot]) -> None:
+    """Also the images that only these states have. `own`: all snapshots of this cluster."""
+    ids = {each for snapshot in removed for each in (snapshot.id, snapshot.files_id) if each}
+    if any(each.kind == STATE for each in removed):
+        ids.update(_unused_images([each for each in own if each.id not in ids]))
+    if ids:
+        await repository.unlock()
+        await repository.forget(sorted(ids))
+
+
+def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
+    """Nothing is removed while the last good backup is missing from the repository, or has shrunk."""
+    status, policy = status_of(subject), policy_of(subject)
+    series = [each for each in own if each.series == series_of(subject)]
+    annotate(series, status)
+    series = [each for each in series if not each.incomplete]
+    newest = [each for each in series if status.good.files and each.id.startswith(status.good.snapshot.id)]
+    if policy is None or not newest or status.HasField("before_shrinking"):
+        return Cleanup(subject, series, [])
+    return Cleanup(subject, series, [each for each in expired(series, policy, now_unix_ms) if each not in newest])
+
+
+def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:
+    """One that is newer than every state may belong to a state that is being written."""
+    states = [each for each in kept if each.kind == STATE]
+    used, newest = {digest for each in states for digest in each.images}, max((s.unix_ms for s in states), default=0)
+    return [each.id for each in kept if each.kind == IMAGE and each.unix_ms < newest and used.isdisjoint(each.images)]
+
+
+def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> None:
+    for before, series, removed in cleanups:
+        if (stored := draft.store.get(type(before), before.meta.id)) is None:
+            continue
+        status = status_of(draft.edit(stored))
+        if status.last.id == status_of(before).last.id and policy_of(stored) == policy_of(before):
+            status.retention_due = False
+            del status.incomplete_ids[:]
+            gone = {each.id for each in removed}
+            remember(status, (each for each in series if each.id not in gone), policy_of(stored))
+        plan_removed(draft, target_id, stored.meta.id, removed)
+
+
+def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequence[BackupSnapshot]) -> None:
+    """The space is freed at once where backups fail, which may be for the lack of it."""
+    if not removed or (target := draft.store.get(BackupTarget, target_id)) is None:
+        return
+    draft.edit(target).unpruned = True
+    plan_recheck(draft, target)
+    if (subject := find_subject(draft.store, subject_id)) is not None:
+        status, gone = status_of(draft.edit(subject)), {each.id[:ID_CHARACTERS] for each in removed}
+        status.removed = f"{backups_words(removed)} from {target.meta.name}"
+        remember(status, [each for each in status.known if each.id not in gone], policy_of(subject))
+        if status.failure:
+            draft.edit(target).pruned_unix_ms = 0
+
+
+def chosen_for_removal(
+    snapshots: Sequence[BackupSnapshot], ids: Sequence[str], subject: Subject
+) -> list[BackupSnapshot]:
+    """`snapshots`: those of the subject, oldest first. Raises Refused."""
+    chosen = set[str]()
+    for given in ids:
+        found = [each.id for each in snapshots if each.id.startswith(given)]
+        if len(found) != 1 or len(given) < ID_CHARACTERS:
+            raise Refused(f"there is no backup {given[:64]!r} of it at that target", Kind.NOT_FOUND)
+        chosen.update(found)
+    removed = [each for each in snapshots if each.id in chosen]
+    others = (each for each in snapshots if each.id not in chosen and each.kind != IMAGE)
+    left = {each.volume for each in others if not (each.incomplete or each.shrunk or each.damaged or each.foreign)}
+    good = status_of(subject).good.snapshot.id
+    for each in removed if subject.meta.id else ():
+        if not (each.incomplete or each.foreign) and (each.volume not in left or (good and each.id.startswith(good))):
+            why = f"backup {each.id[:ID_CHARACTERS]} is the last good one; it can be removed once there is a newer one"
+            raise Refused(why, Kind.NOT_POSSIBLE)
+    return removed
+
+
+def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> None:
+    """In place, as the last verification has found them."""
+    damaged = {*target.verification.damaged_ids}
+    for each in snapshots:
+        each.damaged = each.id[:ID_CHARACTERS] in damaged
+
+
+def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> None:
+    if (stored := draft.store.get(BackupTarget, target_id)) is None:
+        return
+    target = draft.edit(stored)
+    if pruned:
+        target.unpruned, target.pruned_unix_ms = False, draft.now_unix_ms
+    target.retention_failing_since_unix_ms = (target.retention_failing_since_unix_ms or draft.now_unix_ms) * bool(
+        problem
+    )
+    target.retention_problem = problem

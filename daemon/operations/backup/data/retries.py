@@ -1,0 +1,62 @@
+"""Tries again while a repository is locked, and turns the failure of a run into its result."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from daemon.agent.task_failure import TaskFailure
+from daemon.node.errors import Refused
+from proto.data_backups_pb2 import BackupProgress, BackupResult
+from proto.process.side_loops import innermost, kind_and_place
+from runtime.errors import RuntimeFailure
+from storage.errors import StorageFailure
+from storage.restic.process import ResticFailure
+from storage.restic.repository import Progress, Repository
+
+logger = logging.getLogger(__name__)
+
+LOCK_S_MAX = 2400.0  # restic finds a lock stale after 30 minutes
+PAUSE_S_MIN, PAUSE_S_MAX = 2.0, 60.0
+CANCELLED = "it was cancelled"
+FAILURES = (StorageFailure, OSError, Refused, RuntimeFailure, TaskFailure)
+
+Attempt = Callable[[], Awaitable[BackupResult]]
+
+
+def enter_phase(progress: BackupProgress, phase: str) -> Progress:
+    """Returns what reports the bytes of that phase."""
+
+    def tell(done_bytes: int, total_bytes: int) -> None:
+        progress.bytes, progress.total_bytes = done_bytes, total_bytes
+
+    progress.CopyFrom(BackupProgress(phase=phase, restarts=progress.restarts))
+    return tell
+
+
+async def despite_locks(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
+    until_s, pause_s = trio.current_time() + LOCK_S_MAX, PAUSE_S_MIN
+    while True:
+        try:
+            return await attempt()
+        except ResticFailure as error:
+            if not error.locked or trio.current_time() > until_s:
+                raise
+        enter_phase(progress, "waits for a lock of the repository; one that a crash has left expires in 30 minutes")
+        await trio.sleep(pause_s)
+        with contextlib.suppress(ResticFailure):
+            await repository.unlock()
+        pause_s = min(pause_s * 2, PAUSE_S_MAX)
+
+
+async def result_of(attempt: Attempt) -> BackupResult:
+    try:
+        return await attempt()
+    except Exception as error:
+        if isinstance(first := innermost(error), FAILURES):
+            return BackupResult(error=str(first) or type(first).__name__)
+        logger.exception("a backup or restore failed unexpectedly")
+        return BackupResult(error=kind_and_place(error))

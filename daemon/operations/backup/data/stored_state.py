@@ -1,0 +1,216 @@
+"""The cluster's state in a repository: one snapshot with a backup file, and one for each image that was loaded.
+
+The file is encrypted once more, with the operator's password: hosts can read the repository, and must not get the
+cluster's key.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import shutil
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import IO, BinaryIO
+
+import trio
+
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.task_failure import TaskFailure
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.cluster.create import backup_pieces
+from daemon.operations.backup.cluster.project_files import FileArchives
+from daemon.operations.backup.cluster.target_access import Origin
+from daemon.operations.backup.data.retention import mark_damaged
+from daemon.operations.backup.data.retries import FAILURES, enter_phase
+from daemon.operations.backup.data.targets import Open, derived_access
+from daemon.state.backup_histories import of_cluster, require_one_history
+from proto.control_pb2 import RestoreRequest
+from proto.data_backups_pb2 import BackupAccess, BackupProgress, BackupResult, BackupSnapshot, BackupTarget
+from proto.formats import backup_envelope, passphrase
+from proto.formats.backup_file import BackupBroken
+from proto.formats.shipped_files import is_project_files, tar_header
+from proto.objects_pb2 import Image
+from proto.process import clock
+from runtime.errors import RuntimeFailure
+from runtime.images.store import ImageStore
+from spec.volumes.backups import IMAGE, STATE, unreadable_words
+from spec.words import names_text
+from storage.restic.process import ResticFailure, Write
+from storage.restic.repository import Repository
+
+STATE_FILE, IMAGE_FILE = "cluster.fairway-backup", "image.tar"
+_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+
+
+@dataclass(frozen=True)
+class StateWriter:
+    """On the leader."""
+
+    voter: VoterContext
+    archives: FileArchives
+    agent: ImageAgent
+    images: ImageStore
+
+    async def write(
+        self,
+        repository: Repository,
+        password: str,
+        labels: BackupSnapshot,
+        target: BackupTarget,
+        progress: BackupProgress,
+    ) -> BackupResult:
+        """An image that no host has is left out, and the run fails although the state is stored."""
+        labels, zone, lacking = deepcopy(labels), target.policy.time_zone, []
+        mark_damaged(snapshots := await repository.snapshots(), target)
+        whole = (each for each in snapshots if each.kind == IMAGE and not each.damaged)
+        stored = {each.images[0] for each in whole if each.cluster_id == labels.cluster_id}
+        loaded = (each for each in self.voter.store.table(Image) if not each.pulled_unix_ms)
+        names = {each.manifest_digest: each.meta.name for each in loaded if not is_project_files(each.meta.name)}
+        for digest, name in sorted(names.items()):
+            try:
+                if digest not in stored:
+                    tell = enter_phase(progress, f"copying the image {name}")
+                    await self.agent.hold(digest, name, lambda _: None)
+                    own = BackupSnapshot(kind=IMAGE, images=[digest])
+                    own.cluster_id, own.cluster_name = labels.cluster_id, labels.cluster_name
+                    await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
+                labels.images.append(digest)
+            except (TaskFailure, RuntimeFailure):
+                lacking.append(name)
+        labels.kind = STATE
+        tell = enter_phase(progress, "copying the state")
+        result = await repository.back_up_stream(STATE_FILE, partial(self._state, password), labels, zone, tell)
+        if lacking:
+            result.error = f"no host has {names_text(lacking, 'images')}; load or remove each. The rest is backed up"
+        return result
+
+    async def _state(self, password: str, write: Write) -> None:
+        voter, seal, buffer = self.voter, passphrase.new_seal(), io.BytesIO()
+        key = await trio.to_thread.run_sync(passphrase.sealing_key, password.encode(), seal)
+        envelope = backup_envelope.Envelope(buffer, seal, key)
+        made = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())
+        async with contextlib.aclosing(made) as pieces:
+            async for piece in pieces:
+                envelope.write(piece)
+                await write(buffer.getvalue())
+                buffer.seek(0)
+                buffer.truncate()
+        envelope.finish()
+        await write(buffer.getvalue())
+
+    async def _archive(self, digest: str, name: str, write: Write) -> None:
+        """An OCI layout, as `fairway image load` takes it."""
+        manifest, _ = await self.images.documents(digest)
+        document = json.loads(manifest)
+        entry = {"mediaType": document.get("mediaType", _MANIFEST), "digest": digest, "size": len(manifest)}
+        entry["annotations"] = {"org.opencontainers.image.ref.name": name}
+        index = json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()
+        for path, data in (("oci-layout", b'{"imageLayoutVersion":"1.0.0"}'), ("index.json", index)):
+            await write(tar_header(path, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
+        sizes = {each["digest"]: each["size"] for each in (entry, document["config"], *document["layers"])}
+        for blob, size_bytes in sizes.items():
+            await write(tar_header(f"blobs/{blob.replace(':', '/')}", size_bytes))
+            async with contextlib.aclosing(self.images.read_blob(blob)) as chunks:
+                async for data in chunks:
+                    await write(data)
+            await write(bytes(-size_bytes % tarfile.BLOCKSIZE))
+        await write(bytes(2 * tarfile.BLOCKSIZE))
+
+
+class StoredState:
+    """For a host without a cluster. `folder`: for what is on its way."""
+
+    def __init__(self, open_repository: Open, access: BackupAccess, folder: Path) -> None:
+        self._open = open_repository
+        self._repository = open_repository(access)
+        self._folder = folder
+        self._images: dict[str, str] = {}  # digest -> id of its snapshot
+        self.origin = Origin()  # of the state that was fetched
+        self.warnings: list[str] = []
+
+    async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
+        """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
+        snapshots = await self._repository.snapshots()
+        states = of_cluster([each for each in snapshots if each.kind == STATE and not each.incomplete], request.cluster)
+        states = [each for each in states if not 0 < request.at_unix_ms // 1000 < each.unix_ms // 1000]
+        if not states:
+            when = " from that time or before" if request.at_unix_ms else "; `fairway backup cluster` puts it there"
+            raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
+        require_one_history(states)
+        if unreadable := await self._repository.unreadable_snapshots():
+            self.warnings.append(f"Check that your latest changes are there: {unreadable_words(unreadable)}.")
+        stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
+        self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
+        hosts = await derived_access(self._open, request.source, await self._repository.identify())
+        self.origin = Origin(states[-1].series, hosts if hosts.key_id else None)
+        with tempfile.TemporaryFile(dir=self._folder) as sealed:
+            try:
+                await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
+            except ResticFailure as error:
+                earlier = f"; `--at {_moment(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
+                raise Refused(f"the newest state cannot be read ({error}){earlier}", Kind.NOT_POSSIBLE) from error
+            password = request.earlier_password or request.source.password
+            return await trio.to_thread.run_sync(_decrypt, sealed, password, file)
+
+    async def load_images(self, images: ImageStore, loaded: Callable[[], None]) -> list[str]:
+        """The cluster is restored by then. Returns what is left for the operator to do."""
+        steps = []
+        for digest, snapshot_id in self._images.items():
+            try:
+                with tempfile.NamedTemporaryFile(dir=self._folder, prefix="restore-", suffix=".tar") as file:
+                    if not snapshot_id:
+                        raise Refused("its snapshot is gone")
+                    await self._repository.dump(snapshot_id, f"/{IMAGE_FILE}", partial(_write, file.file))
+                    file.flush()
+                    await images.load_archive(Path(file.name))
+                loaded()
+            except FAILURES as error:
+                steps.append(f"Load the image {digest} again (`fairway image ls`): {error}.")
+        return steps
+
+
+async def check_state(repository: Repository, snapshot_id: str, password: str) -> None:
+    """That it can be read, and that the password opens it. Raises Refused, ResticFailure, OSError."""
+    start = io.BytesIO()
+
+    async def keep_start(data: bytes) -> None:
+        if start.tell() < 3 * backup_envelope.PIECE_BYTES:
+            start.write(data)
+
+    await repository.dump(snapshot_id, f"/{STATE_FILE}", keep_start)
+    await trio.to_thread.run_sync(_decrypt, start, password, None)
+
+
+def _moment(unix_ms: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(unix_ms / 1000))
+
+
+async def _write(file: IO[bytes], data: bytes) -> None:
+    await trio.to_thread.run_sync(file.write, data)
+
+
+def _decrypt(sealed: BinaryIO, password: str, file: BinaryIO | None) -> bytes:
+    """Returns the sealing key. Without a file, only the first piece is read."""
+    sealed.seek(0)
+    try:
+        if (seal := backup_envelope.read_seal(sealed)) is None:
+            raise BackupBroken("it is not encrypted")
+        key = passphrase.sealing_key(password.encode(), seal)
+        plain = backup_envelope.decrypted(sealed, key)
+        if file is None:
+            plain.read(1)
+        else:
+            shutil.copyfileobj(plain, file)
+    except (BackupBroken, passphrase.WrongPassphrase) as error:
+        needs = "the state needs the password that the target had when it was made; give that with --passphrase-file"
+        raise Refused(f"{needs} ({error})") from error
+    return key

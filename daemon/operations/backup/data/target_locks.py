@@ -1,0 +1,86 @@
+"""Who may use a target at the same time, on the leader.
+
+restic needs a repository for itself to remove data or keys, or to repair it. Backups and restores share it, and a
+verification reads beside them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Callable, Iterator
+
+import trio
+
+from daemon.node.errors import Kind, Refused
+from proto.data_backups_pb2 import BackupRun
+
+POLL_S = 0.25
+
+
+class TargetLocks:
+    """Targets are given by name. `runs` returns the stored runs; `released` is called when a lock has become free."""
+
+    def __init__(self, runs: Callable[[], list[BackupRun]], released: Callable[[], None]) -> None:
+        self.suspected: set[str] = set()  # of damage; no backup begins until they are verified
+        self._runs = runs
+        self._released = released
+        self._reserved: set[str] = set()
+        self._exclusive: set[str] = set()
+        self._admitted: set[str] = set()  # ids of runs
+
+    def is_reserved(self, name: str) -> bool:
+        return name in self._reserved
+
+    def holds_back(self, run: BackupRun) -> bool:
+        """A run that a host has accepted from an earlier leader goes on."""
+        suspected = run.target in self.suspected and not run.HasField("restore")
+        return not run.node_id and (suspected or run.target in self._exclusive)
+
+    @contextlib.contextmanager
+    def admitted(self, run: BackupRun) -> Iterator[None]:
+        """For the length of a run that is no longer held back."""
+        self._admitted.add(run.id)
+        try:
+            yield
+        finally:
+            self._admitted.remove(run.id)
+
+    @contextlib.asynccontextmanager
+    async def reserved(self, name: str, exclusive: bool, wait_s_max: float = math.inf) -> AsyncIterator[None]:
+        """For one verification, clean-up or change of keys at a time. `exclusive` also waits for a moment without runs,
+        and holds new ones back. Raises Refused."""
+
+        def is_free() -> bool:
+            return name not in self._reserved and not (exclusive and any(run.target == name for run in self._runs()))
+
+        if not await _wait(is_free, wait_s_max):
+            raise Refused(f"backup target {name} is in use; try again when that has ended", Kind.NOT_POSSIBLE)
+        self._reserved.add(name)
+        if exclusive:
+            self._exclusive.add(name)
+        try:
+            yield
+        finally:
+            self._reserved.remove(name)
+            self._exclusive.discard(name)
+            self._released()
+
+    async def backups_ended(self, name: str, wait_s_max: float) -> bool:
+        """Waits until no backup writes to the target. Returns False when the time is up."""
+
+        def writes(run: BackupRun) -> bool:
+            may_write = run.id in self._admitted or not self.holds_back(run)
+            return run.target == name and not run.HasField("restore") and may_write
+
+        return await _wait(lambda: not any(map(writes, self._runs())), wait_s_max)
+
+
+async def _wait(condition: Callable[[], bool], seconds_max: float) -> bool:
+    """No other task runs between the last test of the condition and the return."""
+    until_s = trio.current_time() + seconds_max
+    while not condition():
+        if trio.current_time() >= until_s:
+            return False
+        await trio.sleep(POLL_S)
+    return True

@@ -1,0 +1,209 @@
+"""The leader's care of targets: it verifies them, applies retention, frees space and removes old keys."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Refused
+from daemon.node.rpc.service import Send
+from daemon.operations.backup.cluster.target_access import host_access, own_access
+from daemon.operations.backup.data import passwords, retention, verification_plan
+from daemon.operations.backup.data.plan import running
+from daemon.operations.backup.data.retries import result_of
+from daemon.operations.backup.data.target_locks import TargetLocks
+from daemon.operations.backup.data.targets import Open
+from daemon.operations.backup.data.verification import Verifier
+from daemon.state.backups import find_target, status_of
+from daemon.state.draft import Draft
+from daemon.state.rehearsal import is_rehearsal
+from proto.data_backups_pb2 import BackupResult, BackupSnapshot, BackupTarget
+from proto.process import clock
+from spec.volumes.backups import ID_CHARACTERS
+from storage.restic.process import ResticFailure
+from storage.restic.repository import Repository
+
+WAIT_S_MAX = 60.0  # of a command or a verification, for the runs of its target
+REPAIR_WAIT_S_MAX = 900.0  # of a repair, for the backups that have begun
+RETENTION_RETRY_S = 600.0
+COMMIT_RETRY_S = 30.0
+
+Commit = Callable[[Callable[[Draft], None]], Awaitable[object]]
+_Job = Callable[[BackupTarget], Awaitable[None]]
+
+
+class TargetUpkeep:
+    """Its tables are by the name of a target."""
+
+    def __init__(self, voter: VoterContext, open_repository: Open, locks: TargetLocks, commit: Commit) -> None:
+        self._voter = voter
+        self._open = open_repository
+        self._locks = locks
+        self._commit = commit
+        self._paused_until_s: dict[str, float] = {}  # clean-ups, after one has failed
+        self._packs: dict[str, set[str]] = {}  # when the repository was last known to have all that its index names
+        self._checking = defaultdict[str, trio.Lock](trio.Lock)
+        self._written: set[str] = set()  # since their last verification began
+
+    def begin_term(self) -> None:
+        """Another leader may have changed the repositories."""
+        self._paused_until_s.clear()
+        self._packs.clear()
+        targets = self._voter.store.table(BackupTarget)
+        self._locks.suspected = {each.meta.name for each in targets if each.verification.damaged}
+
+    def note_changed(self, name: str, is_empty: bool) -> None:
+        """Of a target that was created or replaced. An empty repository needs no check after its first backup."""
+        self._paused_until_s.pop(name, None)
+        if is_empty:
+            self._packs[name] = set()
+
+    def start_due(self, nursery: trio.Nursery) -> None:
+        store = self._voter.store
+        in_use = {status_of(each).run.target for each in running(store)}
+        for target in () if is_rehearsal(store) else store.table(BackupTarget):
+            if self._locks.is_reserved(name := target.meta.name):
+                continue
+            if name in self._locks.suspected or verification_plan.is_due(target, clock.unix_ms()):
+                nursery.start_soon(self._run_job, self._verify_on_schedule, target, False)
+            elif name not in in_use and (cleanup := self._due_cleanup(target)) is not None:
+                nursery.start_soon(self._run_job, partial(self._clean_up, cleanup), target, True)
+
+    def _due_cleanup(self, target: BackupTarget) -> _Job | None:
+        """While a repository is damaged, no backup is removed: an older one may be the last that is whole."""
+        if trio.current_time() < self._paused_until_s.get(target.meta.name, 0):
+            return None
+        if passwords.has_old_keys(target):
+            return self._remove_old_keys
+        due = retention.due_at(self._voter.store, target) or retention.wants_prune(target, clock.unix_ms())
+        return self._retain if due and not target.verification.damaged else None
+
+    async def _run_job(self, job: _Job, target: BackupTarget, exclusive: bool) -> None:
+        with contextlib.suppress(Refused):  # it is still due at the next poll
+            async with self._locks.reserved(target.meta.name, exclusive, wait_s_max=0):
+                await job(target)
+
+    def _repository(self, target: BackupTarget) -> Repository:
+        return self._open(host_access(self._voter.identity, target))
+
+    async def check_backup(self, name: str, result: BackupResult) -> None:
+        """restic does not notice that files of a repository have disappeared, and a new backup relies on them. Changes
+        `result` in place. Files also disappear when somebody else prunes, which the check tells apart."""
+        target = find_target(self._voter.store, name)
+        repository = self._repository(target)
+        self._written.add(name)
+        try:
+            async with self._checking[name]:
+                before, now = self._packs.get(name), await repository.packs()
+                if before is None or not before <= now:
+                    await repository.check()
+                self._packs[name] = now
+        except ResticFailure as error:
+            self._locks.suspected.add(name)
+            await self._commit(lambda draft: verification_plan.plan_due(draft, target.meta.id))
+            result.error = f"the repository may have lost data ({error}); it is verified now, so back up again"
+            result.snapshot.incomplete = True
+
+    async def verify(self, name: str, all_data: bool, send: Send) -> None:
+        """Raises ResticFailure, OSError, Refused."""
+        async with self._locks.reserved(name, exclusive=False):
+            await self._verify(find_target(self._voter.store, name), all_data, send)
+
+    async def _verify_on_schedule(self, target: BackupTarget) -> None:
+        if problem := await _problem_of(self._verify, target):
+            try:
+                await self._commit(lambda draft: verification_plan.plan_unreachable(draft, target.meta.id, problem))
+            except Refused:
+                await trio.sleep(COMMIT_RETRY_S)
+
+    async def _verify(self, target: BackupTarget, all_data: bool = False, send: Send | None = None) -> None:
+        name, target_id, started_unix_ms = target.meta.name, target.meta.id, clock.unix_ms()
+
+        async def stop_backups() -> None:
+            self._locks.suspected.add(name)
+            if not await self._locks.backups_ended(name, REPAIR_WAIT_S_MAX):
+                raise ResticFailure("a backup is still writing to it")
+
+        try:
+            own, hosts = own_access(self._voter.identity, target), self._repository(target)
+            await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
+            self._written.discard(name)
+            verifier = Verifier(self._voter.store, target, self._open(own), hosts, own.password, stop_backups, send)
+            found = await verifier.verify(all_data)
+            written = self._packs.get(name, set()) if name in self._written and not verifier.repaired else set()
+            self._packs[name] = verifier.packs | written
+            took_ms = (clock.unix_ms() - started_unix_ms) * (send is None)
+            await self._commit(
+                lambda draft: verification_plan.plan_verified(draft, target_id, found, took_ms, not send)
+            )
+        finally:
+            self._locks.suspected.discard(name)
+        if name in self._written:
+            await self._commit(lambda draft: verification_plan.plan_recheck(draft, find_target(draft.store, name)))
+
+    async def change_password(self, name: str, password: str, commit: Commit) -> None:
+        """`commit`: that of the operator's call. Raises ResticFailure, OSError, Refused."""
+        identity = self._voter.identity
+        async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
+            target = find_target(self._voter.store, name)
+            own, hosts = own_access(identity, target), host_access(identity, target)
+            keys = await passwords.add_keys(self._open, own, hosts, password)
+            await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
+            self.note_changed(name, is_empty=False)
+
+    async def remove(
+        self, target: BackupTarget, subject_id: str, choose: Callable[[list[BackupSnapshot]], list[BackupSnapshot]]
+    ) -> list[BackupSnapshot]:
+        """Removes what an operator chooses of a target's snapshots, and frees the space. Raises what `choose` does,
+        Refused, ResticFailure and OSError."""
+        async with self._locks.reserved(target.meta.name, exclusive=True, wait_s_max=WAIT_S_MAX):
+            target = find_target(self._voter.store, target.meta.name)  # a verification may have ended meanwhile
+            repository = self._repository(target)
+            retention.mark_damaged(listed := await repository.snapshots(), target)
+            removed = choose(listed)
+            own = [each for each in listed if each.cluster_id == self._voter.identity.cluster_id]
+            await retention.forget(repository, own, removed)
+            await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
+            if {*target.verification.damaged_ids} <= {each.id[:ID_CHARACTERS] for each in removed}:  # or restic refuses
+                await self._prune(target)
+        return removed
+
+    async def _clean_up(self, job: _Job, target: BackupTarget) -> None:
+        if problem := await _problem_of(job, target):
+            self._paused_until_s[target.meta.name] = trio.current_time() + RETENTION_RETRY_S
+        await self._commit(lambda draft: retention.plan_outcome(draft, target.meta.id, False, problem))
+
+    async def _remove_old_keys(self, target: BackupTarget) -> None:
+        await passwords.remove_old_keys(self._open(own_access(self._voter.identity, target)), target)
+        await self._commit(lambda draft: passwords.plan_keys_removed(draft, target))
+
+    async def _retain(self, target: BackupTarget) -> None:
+        store, cluster_id = self._voter.store, self._voter.identity.cluster_id
+        if subjects := retention.due_at(store, target):
+            done = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
+            await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, done))
+        if retention.wants_prune(store.get(BackupTarget, target.meta.id) or BackupTarget(), clock.unix_ms()):
+            await self._prune(target)
+
+    async def _prune(self, target: BackupTarget) -> None:
+        repository = self._repository(target)
+        self._packs.pop(target.meta.name, None)
+        await repository.unlock()
+        await repository.prune()
+        self._packs[target.meta.name] = await repository.packs()
+        await self._commit(lambda draft: retention.plan_outcome(draft, target.meta.id, True, ""))
+
+
+async def _problem_of(job: _Job, target: BackupTarget) -> str:
+    """Empty if the job succeeds."""
+
+    async def attempt() -> BackupResult:
+        await job(target)
+        return BackupResult()
+
+    return (await result_of(attempt)).error

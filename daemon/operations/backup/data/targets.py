@@ -1,0 +1,182 @@
+"""Backup targets: making a repository ready, and storing a target."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Callable
+from copy import deepcopy
+
+import trio
+
+from daemon.access.tenants.target_grants import grant_target, stopped_backups
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.identity import Identity
+from daemon.operations.backup.cluster.target_access import host_access, own_access, set_access
+from daemon.operations.backup.data.verification_plan import SOON_MS, plan_due, plan_recheck
+from daemon.state.backups import find_target, may_use, status_of
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
+from daemon.state.tenants import name_in_cluster, tenant_of
+from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
+from proto.objects_pb2 import Meta, Tenant, Volume
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.forms import NAME
+from spec.problems import At, Findings
+from spec.volumes.backups import access_problems
+from spec.words import names_text
+from storage.restic.process import ResticFailure
+from storage.restic.repository import Repository
+
+TARGETS_MAX = 200
+
+Open = Callable[[BackupAccess], Repository]
+
+
+def checked_access(access: BackupAccess) -> BackupAccess:
+    """Raises Refused."""
+    if problems := [*access_problems(access)]:
+        raise Refused("; ".join(problems))
+    return access
+
+
+def _host_password(password: str, repository_id: str) -> str:
+    """The same each time, so that a repository does not collect keys: restic tries only 20."""
+    salt = f"fairway/hosts/{repository_id}".encode()
+    return hashlib.scrypt(password.encode(), salt=salt, n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32).hex()
+
+
+def kept_host_password(identity: Identity, before: BackupTarget | None, access: BackupAccess) -> str:
+    """While place and password stay, so does that of hosts: the earlier repository may come back, as a swapped disk."""
+    if before is None:
+        return ""
+    own = own_access(identity, before)
+    stays = (own.repository, own.password) == (access.repository, access.password)
+    return host_access(identity, before).password if stays else ""
+
+
+async def prepare(open_repository: Open, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
+    """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
+    repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
+    own, initialised = open_repository(access), False
+    await own.check_folder(initialised=False)
+    try:
+        repository_id = await own.identify()
+    except ResticFailure as unopened:
+        try:
+            await own.initialise()
+        except ResticFailure as error:
+            raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
+        repository_id, initialised = await own.identify(), True
+    hosts = await derived_access(open_repository, access, repository_id, kept)
+    if not hosts.key_id:
+        try:
+            await own.add_key(hosts.password)
+        except ResticFailure as error:
+            why = "a target must be writable, so copy a read-only repository first"
+            raise ResticFailure(f"the key for hosts cannot be added ({error}); {why}") from None
+        hosts.key_id = await open_repository(hosts).key_id()
+    return hosts, initialised
+
+
+async def derived_access(
+    open_repository: Open, access: BackupAccess, repository_id: str, kept: str = ""
+) -> BackupAccess:
+    """That of hosts, for the operator's. It has no `key_id` where the repository lacks that key."""
+    hosts = deepcopy(access)
+    hosts.password = kept or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
+    hosts.key_id = ""
+    with contextlib.suppress(ResticFailure):
+        hosts.key_id = await open_repository(hosts).key_id()
+    return hosts
+
+
+def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget | None:
+    """The target that it replaces. Raises Refused."""
+    require_level(store, SITES_LEVEL, "backup targets")
+    refuse_in_rehearsal(store, TARGET_WRITES)
+    NAME.check(request.name or "?", at := At(Findings()))
+    if at.findings.problems:
+        raise Refused(f"backup target: {at.findings.problems[0]}")
+    checked_access(request.access)
+    for name in request.tenants:
+        if store.table(Tenant).unique("name", name) is None and name != "default":
+            raise Refused(f"there is no tenant {name!r}", Kind.NOT_FOUND)
+    before = store.table(BackupTarget).unique("name", request.name)
+    if before is not None and not request.replace:
+        raise Refused(f"there is a backup target {request.name} already; --replace changes it", Kind.CONFLICT)
+    if before is None and len(store.table(BackupTarget)) >= TARGETS_MAX:
+        raise Refused(f"there are {TARGETS_MAX} backup targets already", Kind.EXHAUSTED)
+    return before
+
+
+def plan_set(
+    draft: Draft, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess, is_empty: bool
+) -> BackupTarget:
+    """The state is backed up at once, or a recovery would bring back the old settings. So are the volumes if the
+    repository is another one, and a verification then reports those that still lack a backup. Raises Refused."""
+    if (before := check_request(draft.store, request)) is None:
+        target = draft.create(BackupTarget(meta=Meta(id=draft.new_id(), name=request.name, format=1)))
+    else:
+        target = draft.edit(before)
+    if before is None:
+        target.tenants[:] = sorted({*request.tenants})
+    elif request.tenants:
+        grant_target(draft.store, target, request.tenants)
+    set_access(identity, target, request.access, hosts)
+    target.retention_problem, target.retention_failing_since_unix_ms = "", 0
+    if before is not None and (is_empty or before.location != target.location):
+        plan_due(draft, target.meta.id, SOON_MS)
+        for volume in _backed_up_to(draft.store, target):
+            if volume.backup.cron and volume.backup.target == target.meta.name:
+                draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
+    elif before is not None:
+        plan_recheck(draft, before)
+    for each in draft.store.table(BackupTarget):
+        if each.policy.cron:
+            draft.edit(each).status.due_unix_ms = draft.now_unix_ms
+    return target
+
+
+def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
+    return [each for each in store.table(Volume) if each.backup_status.good.snapshot.target == target.meta.name]
+
+
+def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
+    """Of a target whose repository has just been created."""
+    if not (names := sorted(map(name_in_cluster, _backed_up_to(store, target)))):
+        return []
+    return [
+        f"the new repository has none of the earlier backups of {names_text(names, 'volumes')}. Those with a schedule "
+        "are backed up now; run `fairway volume backup` for the others"
+    ]
+
+
+def twin_warnings(store: Store, target: BackupTarget) -> list[str]:
+    return [
+        f"the target {each.meta.name} has the same repository. When its password changes, give it to both: "
+        f"`fairway backup target create {each.meta.name} --replace`"
+        for each in store.table(BackupTarget)
+        if each.meta.id != target.meta.id and each.location.rstrip("/") == target.location.rstrip("/")
+    ]
+
+
+def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
+    """Of the volumes that name the target, and whose tenants may not use it."""
+    name = target.meta.name
+    tenants = sorted({tenant_of(each) for each in store.table(Volume) if each.backup.target == name})
+    cut_off = (each for each in tenants if not may_use(store, target, each))
+    return [warning for each in cut_off for warning in stopped_backups(store, each, name)]
+
+
+def plan_remove(store: Store, name: str) -> TransactionBuilder:
+    """The repository stays as it is. Raises Refused."""
+    target = find_target(store, name)
+    users = [each for each in store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
+    if users:
+        names = names_text(sorted(map(name_in_cluster, users)), "volumes")
+        raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)
+    return TransactionBuilder().delete(target)

@@ -1,0 +1,216 @@
+"""Finds out whether a recovery from a target would work, and has restic forget what its repository has lost."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+
+from daemon.node.errors import Refused
+from daemon.node.rpc.service import Send
+from daemon.operations.backup.data.plan import why_no_data
+from daemon.operations.backup.data.stored_state import check_state
+from daemon.state.backup_histories import mark_foreign, own_cluster
+from daemon.state.backups import Subject, shrinking_words, status_of
+from daemon.state.tenants import name_in_cluster, tenant_of
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, BackupVerification, VerifyBackupsReply
+from proto.objects_pb2 import Volume
+from raft.store import Store
+from spec.volumes.backups import ID_CHARACTERS, IMAGE, STATE
+from spec.volumes.storage import full_name
+from spec.words import bytes_text, in_tenant, plural
+from storage.restic.process import ResticFailure, ignore
+from storage.restic.repository import IDS_AT_ONCE_MAX, Repository
+
+SAMPLE_PERCENT = 5
+SAMPLE_FILES = 3  # of each backup
+PARTS = 100  # of the data, of which each scheduled verification reads one
+FAILURES_MAX, DAMAGED_MAX, SHOWN_MAX = 10, 5000, 10  # that are stored; of backups in one message
+THE_STATE = "the cluster's state"
+
+
+@dataclass
+class Verifier:
+    """One verification. `operators`, `hosts`: the repository with either password. Backups go on
+    meanwhile, until a repair calls `stop_backups`. `send` gets each finding of a verification that was asked for; it is
+    None for a scheduled one, which restores no samples."""
+
+    store: Store
+    target: BackupTarget
+    operators: Repository
+    hosts: Repository
+    password: str
+    stop_backups: Callable[[], Awaitable[None]]
+    send: Send | None = None
+    repaired: bool = False
+    packs: set[str] = field(default_factory=set)  # that the repository had before the check, or after a repair
+    found: BackupVerification = field(default_factory=BackupVerification)
+
+    async def verify(self, all_data: bool = False) -> BackupVerification:
+        """Raises ResticFailure or OSError where the repository cannot be reached or repaired."""
+        volumes = [each for each in self.store.table(Volume) if each.backup.target == self.target.meta.name]
+        target = self.store.get(BackupTarget, self.target.meta.id) or self.target
+        snapshots = await self.hosts.snapshots()  # second, so that it has the last backup of each
+        try:
+            await self.operators.identify()
+        except ResticFailure as error:
+            await self.hosts.identify()
+            advice = f"give Fairway the present one: `fairway backup target create {self.target.meta.name} --replace`"
+            await self._fail("password", f"it no longer opens the repository ({error}); {advice}")
+        await self._check(all_data)
+        backups = [each for each in snapshots if each.kind != IMAGE]
+        mark_foreign(backups, own_cluster(self.store))
+        own = [each for each in backups if not (each.foreign or each.incomplete)]
+        newest = {in_tenant(each.volume, each.tenant) or THE_STATE: each for each in own}
+        if not newest:
+            await self._tell("repository", "it has no backup of this cluster", failed=True)
+        for subject, snapshot in sorted(newest.items()):
+            await self._try(subject, snapshot)
+        for volume in volumes:
+            if not why_no_data(volume):
+                await self._find_last(volume, name_in_cluster(volume), snapshots)
+        if target.HasField("policy"):
+            await self._find_last(target, THE_STATE, snapshots)
+        return self.found
+
+    async def _tell(self, subject: str, message: str, failed: bool = False) -> None:
+        if self.send is not None:
+            await self.send(VerifyBackupsReply(subject=subject, message=message, failed=failed))
+
+    async def _fail(self, subject: str, message: str) -> None:
+        """Of what raises an alert."""
+        if len(self.found.failures) < FAILURES_MAX:
+            self.found.failures.append(f"{subject}: {message}")
+        await self._tell(subject, message, failed=True)
+
+    async def _check(self, all_data: bool) -> None:
+        """Corrupt data that restic still relies on would be missed by a check of other data."""
+        before = self.target.verification
+        share = f"{SAMPLE_PERCENT}%" if self.send is not None else f"{before.count % PARTS + 1}/{PARTS}"
+        share = "100%" if all_data or before.unrepaired else share
+        self.packs = await self.hosts.packs()
+        try:
+            await self.hosts.check(share)
+        except ResticFailure as error:
+            await self._repair(error)
+        else:
+            await self._tell("repository", f"structure and {share} of the data are intact")
+
+    async def _repair(self, cause: ResticFailure) -> None:
+        found, name = self.found, self.target.meta.name
+        try:
+            await self.stop_backups()
+            await self.hosts.unlock()
+            corrupt = await self.hosts.repair(cause.ids)
+        except ResticFailure as error:
+            raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
+        self.repaired, self.packs = True, await self.hosts.packs()
+        snapshots, unreadable = await self.hosts.snapshots(), await self.hosts.unreadable_snapshots()
+        damaged = await _damaged(self.hosts, [each for each in snapshots if each.id not in unreadable])
+        if not (damaged or corrupt or unreadable):
+            try:
+                await self.hosts.check("100%" if cause.ids else "")
+            except ResticFailure as error:
+                cause = error
+            else:
+                await self._tell("repository", f"it was repaired, and no backup lacks data ({cause})")
+                return
+        found.damaged, found.unrepaired = True, bool(corrupt or not (damaged or unreadable))
+        found.damaged_ids.extend(each.id[:ID_CHARACTERS] for each in damaged[-DAMAGED_MAX:])
+        spoilt = {*unreadable, *(each.id for each in snapshots if each.files_id in unreadable)}
+        found.damaged_ids.extend(each[:ID_CHARACTERS] for each in sorted(spoilt)[:DAMAGED_MAX])
+        advice = f"repair it with restic, then run `fairway backup verify --from {name}`"
+        if corrupt:
+            files = ", ".join(f"data/{each[:2]}/{each}" for each in corrupt[:SHOWN_MAX])
+            advice = (
+                f"move {files} out of it, or upgrade restic to 0.17; then run `fairway backup verify --from {name}`"
+            )
+        elif unreadable:
+            files = ", ".join(f"snapshots/{each}" for each in unreadable[:SHOWN_MAX])
+            advice = f"move {files} out of it, then run `fairway backup verify --from {name}`"
+        elif damaged:
+            advice = "the next backups store the lost data again where the volumes still have them"
+        await self._fail("repository", f"it is damaged ({cause}); {advice}")
+        for tenant, volume in sorted({(each.tenant, each.volume) for each in damaged}):
+            own = [each for each in snapshots if (each.tenant, each.volume) == (tenant, volume)]
+            ids = [each.id[:ID_CHARACTERS] for each in damaged if (each.tenant, each.volume) == (tenant, volume)]
+            message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(own, ids)}"
+            await self._fail(in_tenant(volume, tenant) or THE_STATE, message)
+
+    def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
+        """`backups`: of one volume or of the state, oldest first. A new backup may make the damaged ones whole, so
+        their removal is advised only after one, or where none can be made."""
+        name, newest = self.target.meta.name, backups[-1]
+        tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
+        present = {(tenant_of(each), full_name(each)) for each in self.store.table(Volume) if not why_no_data(each)}
+        is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids
+        known = {*damaged_ids} <= {*self.target.verification.damaged_ids}
+        if (is_whole and known) or (newest.volume and (newest.tenant, newest.volume) not in present):
+            options = f" --volume {newest.volume}" * bool(newest.volume) + tenant
+            return f"to remove them, run `fairway backup rm --from {name}{options} {' '.join(damaged_ids[:SHOWN_MAX])}`"
+        back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "backup cluster"
+        return f"run `fairway {back_up} --to {name}`, which may make them whole, and verify again"
+
+    async def _try(self, subject: str, snapshot: BackupSnapshot) -> None:
+        short = snapshot.id[:ID_CHARACTERS]
+        if short in self.found.damaged_ids:
+            return
+        try:
+            if snapshot.kind == STATE:
+                await check_state(self.hosts, snapshot.id, self.password)
+            for each in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
+                await self.hosts.dump(each, "/", ignore)  # only reading shows whether it needs the corrupt data
+            if self.send is not None:
+                await self._tell(subject, await _restore_sample(self.hosts, snapshot))
+        except ResticFailure as error:
+            await self._fail(subject, f"backup {short}: {error}")
+        except Refused:
+            advice = f"run `fairway backup cluster --to {self.target.meta.name}`"
+            await self._fail(subject, f"backup {short} needs an earlier password; {advice}")
+
+    async def _find_last(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
+        """The backup that was last reported as good. One that is failing or has shrunk has an alert of its own."""
+        status = status_of(subject)
+        good = status.good.snapshot
+        if good.target != self.target.meta.name:
+            if isinstance(subject, BackupTarget) or subject.backup.cron:
+                await self._tell(name, "it has a schedule, and no backup yet", failed=True)
+        elif not any(each.id.startswith(good.id) and not each.incomplete for each in snapshots):
+            await self._fail(name, f"its last backup, {good.id[:ID_CHARACTERS]}, is gone; back it up again")
+        elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
+            await self._tell(name, "; ".join(shrinking_words(subject, good)), failed=True)
+
+
+async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:
+    """Those that lack data, found by halving."""
+    ids = [each for snapshot in snapshots for each in (snapshot.id, snapshot.files_id) if each]
+    if not snapshots or (len(ids) <= IDS_AT_ONCE_MAX and await repository.are_whole(ids)):
+        return []
+    if len(snapshots) == 1:
+        return [*snapshots]
+    half = len(snapshots) // 2
+    return [*await _damaged(repository, snapshots[:half]), *await _damaged(repository, snapshots[half:])]
+
+
+async def _restore_sample(repository: Repository, snapshot: BackupSnapshot) -> str:
+    """restic checks each piece against its hash. Nothing is written to a disk."""
+    count = sampled = read_bytes = 0
+    sample: list[tuple[int, str]] = []
+
+    def consider(path: str, _size_bytes: int) -> None:
+        nonlocal count
+        count += 1
+        if "\ufffd" not in path:  # restic's JSON has lost the bytes of such a name
+            sample[:] = sorted([*sample, (secrets.randbits(32), path)])[:SAMPLE_FILES]
+
+    async def measure(data: bytes) -> None:
+        nonlocal read_bytes
+        read_bytes += len(data)
+
+    for snapshot_id in filter(None, (snapshot.id, snapshot.files_id)):
+        sample.clear()
+        await repository.files(snapshot_id, consider)
+        for _, path in sample:
+            await repository.dump(snapshot_id, path, measure)
+        sampled += len(sample)
+    return f"restored {sampled} of {count} files ({bytes_text(read_bytes)}) from backup {snapshot.id[:ID_CHARACTERS]}"

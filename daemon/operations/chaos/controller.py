@@ -1,0 +1,137 @@
+"""An experiment on the leader: has hosts hold its faults, watches the service, and reports."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+import grpc
+import trio
+
+from daemon.access.call import Call
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Send
+from daemon.operations.chaos.plan import choose, over_budget, standing_without
+from daemon.state.lookup import find_service
+from daemon.state.tenants import isolated_tenant
+from proto import objects_pb2 as objects
+from proto.chaos_pb2 import ChaosReport, HoldFaultRequest, RunChaosRequest, TaskFault
+from proto.hands_pb2 import SignalTasksRequest
+
+LOOK_S = 0.25
+BEGIN_S_MAX = 30.0
+_CALL_FAILURES = {
+    grpc.StatusCode.UNAVAILABLE: "the host no longer answers",
+    grpc.StatusCode.DEADLINE_EXCEEDED: "the host does not answer in time",
+    grpc.StatusCode.UNIMPLEMENTED: "the host's fairwayd is too old for this",
+}
+
+
+class ControlChaos:
+    """Runs on the leader."""
+
+    async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
+        store, busy = await call.current_store(), call.under_experiment
+        service = find_service(store, request.service)
+        if service.meta.id in busy:
+            raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
+        tasks = choose(store, service, request, random.SystemRandom())
+        if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
+            tasks = [call.entering(task) for task in tasks]
+        busy.add(service.meta.id)
+        try:
+            await call.audit(*tasks)
+            report = await _Experiment(call, service, request, send).run(tasks)
+        finally:
+            busy.remove(service.meta.id)
+        await send(report)
+
+
+class _Experiment:
+    def __init__(self, context: VoterContext, service: objects.Service, request: RunChaosRequest, send: Send) -> None:
+        self._context = context
+        self._service = service
+        self._request = request
+        self._send = send
+        self._holding: set[str] = set()  # ids of tasks whose fault is not over
+        self._silenced: set[str] = set()  # ids of tasks that serve nobody, whatever their status says
+        self._failure = ""
+        self._began_s = trio.current_time()
+        ready = standing_without(context.store, service, ()).available
+        name = f"{service.app}/{service.meta.name}"
+        self._report = ChaosReport(service=name, fault=request.fault, ready_before=ready, ready_min=ready, ready=ready)
+
+    async def run(self, tasks: Sequence[objects.Task]) -> ChaosReport:
+        """The last report. Raises Refused where the fault began on no task."""
+        report = self._report
+        self._holding = {task.meta.id for task in tasks}
+        async with trio.open_nursery() as nursery:
+            for task in tasks:
+                nursery.start_soon(self._hit, task)
+            while self._holding and not report.outcome:
+                await self._look()
+            nursery.cancel_scope.cancel()
+        if not report.tasks:
+            raise Refused(self._failure or report.message, Kind.NOT_POSSIBLE)
+        until_s = trio.current_time() + self._request.recovery_ms_max / 1000
+        while not report.outcome:
+            if report.ready >= report.ready_before:
+                report.outcome = ChaosReport.OUTCOME_PASSED
+            elif trio.current_time() >= until_s:
+                report.outcome = ChaosReport.OUTCOME_NOT_RECOVERED
+                report.message = f"fewer tasks are ready than before; see `fairway ps {report.service}`"
+            else:
+                await self._look()
+        return report
+
+    async def _look(self) -> None:
+        report = self._report
+        await self._send(report)
+        await trio.sleep(LOOK_S)
+        self._count()
+        if why := self._failure or self._abort_reason():
+            report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, why
+
+    def _count(self) -> None:
+        report, elapsed_ms = self._report, round((trio.current_time() - self._began_s) * 1000)
+        if report.ready < report.ready_before:
+            report.degraded_ms += elapsed_ms - report.elapsed_ms
+        report.elapsed_ms = elapsed_ms
+        report.ready = standing_without(self._context.store, self._service, self._silenced).available
+        report.ready_min = min(report.ready_min, report.ready)
+
+    def _abort_reason(self) -> str:
+        store = self._context.store
+        service = store.get(objects.Service, self._service.meta.id)
+        if self._context.leadership.current is None:
+            return "the cluster's leader has changed"
+        if service is None or service.removing or service.generation != self._service.generation:
+            return "the service was updated or removed"
+        return over_budget(store, service, self._holding) if self._holding else ""
+
+    async def _hit(self, task: objects.Task) -> None:
+        context, fault, task_id = self._context, self._request.fault, task.meta.id
+        node, duration_s = context.node_name(task.node_id), fault.duration_ms / 1000
+
+        async def begun(_reply: object) -> None:
+            self._report.tasks.add(id=task_id, name=task.meta.name, node=node)
+            if fault.kind in (TaskFault.KIND_KILL, TaskFault.KIND_PARTITION):
+                self._silenced.add(task_id)
+            self._count()
+
+        try:
+            if fault.kind == TaskFault.KIND_KILL:
+                kill = SignalTasksRequest(task_id=task_id, signal="KILL")
+                await begun(await context.pass_on(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
+                await trio.sleep(duration_s)
+            else:
+                isolated = isolated_tenant(context.store, task.meta.tenant) is not None
+                hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
+                await context.pass_on(task.node_id, "HoldFault", hold, begun, timeout=BEGIN_S_MAX + duration_s)
+                self._silenced.discard(task_id)
+        except Refused as error:
+            self._failure = f"{task.meta.name} on {node}: {error}"
+        except grpc.aio.AioRpcError as error:
+            self._failure = f"{task.meta.name} on {node}: {_CALL_FAILURES.get(error.code(), error.details())}"
+        self._holding.remove(task_id)

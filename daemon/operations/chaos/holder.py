@@ -1,0 +1,74 @@
+"""The process whose life is that of a fault, so that nobody has to undo one.
+
+It holds the descriptor of a firewall table or of a file without a name, or has busy children. It ends when its input
+does, as when the daemon dies. timeout(1) kills it at the deadline, as when the daemon hangs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.node.errors import Kind, Refused
+
+END_S_MAX = 5.0
+_BEGUN = b"begun\n"
+_SCRIPT = """
+workers=$1 bytes=$2 descriptor=$3
+shift 3
+echo 1000 >/proc/self/oom_score_adj
+for group; do echo $$ >"$group/cgroup.procs"; done
+[ "$bytes" = 0 ] || fallocate --length "$bytes" "/proc/self/fd/$descriptor"
+for _ in $(seq "$workers"); do
+    while kill -0 $$; do :; done &
+done
+echo begun
+read -r _
+"""
+
+
+@dataclass(frozen=True)
+class Holding:
+    descriptor: int | None = None  # `held` closes the daemon's copy
+    fill_bytes: int = 0  # allocated in the descriptor's file
+    workers: int = 0
+    groups: Sequence[Path] = ()  # control groups that pay for both
+
+
+@contextlib.asynccontextmanager
+async def held(holding: Holding, duration_ms: int) -> AsyncIterator[trio.Process]:
+    """The fault has begun within the block, and ends with it at the latest. Raises Refused, OSError."""
+    assert duration_ms > 0, "timeout(1) takes 0 for no limit"
+    passed = () if holding.descriptor is None else (holding.descriptor,)
+    arguments = map(str, (holding.workers, holding.fill_bytes, holding.descriptor, *holding.groups))
+    try:
+        process = await trio.lowlevel.open_process(
+            ["timeout", "--signal=KILL", f"{duration_ms / 1000}", "sh", "-ec", _SCRIPT, "fairway-chaos", *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            pass_fds=passed,
+            start_new_session=True,
+        )
+    finally:
+        for descriptor in passed:
+            os.close(descriptor)
+    assert process.stdio is not None
+    async with process.stdio as pipes:
+        try:
+            if (said := await pipes.receive_some()) != _BEGUN:
+                why = said.decode(errors="replace").strip() or "its time or the task's memory ran out"
+                raise Refused(f"the fault did not begin: {why}", Kind.NOT_POSSIBLE)
+            yield process
+        finally:
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGKILL)
+            with trio.move_on_after(END_S_MAX, shield=True):
+                await process.wait()

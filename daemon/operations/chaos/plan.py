@@ -1,0 +1,115 @@
+"""Which tasks an experiment may hit, and how hard. Pure; raises Refused."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.budget import Standing, budget_text, standing_of
+from daemon.state.companions import owner_name, shares
+from daemon.state.services import is_job
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import serving
+from daemon.state.tenants import isolated_tenant
+from proto import objects_pb2 as objects
+from proto.chaos_pb2 import RunChaosRequest, TaskFault
+from raft.store import Store
+from spec.words import bytes_text, duration_text
+
+DURATION_MS_MIN = 1_000
+DURATION_MS_MAX = 3_600_000
+TASKS_MAX = 100
+WORKERS_MAX = 64
+
+
+def check_fault(fault: TaskFault) -> None:
+    if not fault.kind or fault.kind not in TaskFault.Kind.values():
+        raise Refused("the fault must be kill, partition, cpu or disk")
+    if not DURATION_MS_MIN <= fault.duration_ms <= DURATION_MS_MAX:
+        raise Refused(f"a fault lasts from {duration_text(DURATION_MS_MIN)} to {duration_text(DURATION_MS_MAX)}")
+    if fault.kind == TaskFault.KIND_CPU and not 1 <= fault.workers <= WORKERS_MAX:
+        raise Refused(f"a task gets 1 to {WORKERS_MAX} workers")
+    if fault.kind == TaskFault.KIND_DISK and (not fault.path.startswith("/") or fault.size_bytes < 0):
+        raise Refused("name a folder in the task by its absolute path, and a size that is not negative")
+
+
+def choose(
+    store: Store, service: objects.Service, request: RunChaosRequest, chance: random.Random
+) -> list[objects.Task]:
+    """Ready tasks that the service's budget can do without."""
+    check_fault(request.fault)
+    if not 1 <= request.task_count <= TASKS_MAX:
+        raise Refused(f"an experiment hits 1 to {TASKS_MAX} tasks")
+    if not 0 <= request.recovery_ms_max <= DURATION_MS_MAX:
+        raise Refused(f"the wait for recovery lasts at most {duration_text(DURATION_MS_MAX)}")
+    ready = [task for task in store.table(objects.Task).by("service", service.meta.id) if serving(task)]
+    if len(ready) < request.task_count:
+        raise Refused(f"too few tasks are ready: {len(ready)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE)
+    chosen = chance.sample(ready, request.task_count)
+    problem = _unfit(store, service, request.fault) or over_budget(store, service, {task.meta.id for task in chosen})
+    if isolated_tenant(store, service.meta.tenant) is not None:
+        problem = problem or _unbounded(chosen, request.fault)
+    if problem:
+        raise Refused(problem, Kind.NOT_POSSIBLE)
+    return chosen
+
+
+def _unfit(store: Store, service: objects.Service, fault: TaskFault) -> str:
+    if is_job(service.spec):
+        return "experiments are for services that keep running, not for jobs"
+    if fault.kind == TaskFault.KIND_PARTITION and service.spec.container.host_network:
+        return "it shares its host's network, which would be cut off too"
+    others = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    joined = shares(service.spec) or any(owner_name(other.spec) == service.meta.name for other in others)
+    if joined and fault.kind != TaskFault.KIND_CPU:
+        return "it shares namespaces with another service, which could be hit too; only `chaos cpu` is possible"
+    return ""
+
+
+def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
+    """Only the limits of a task keep its fault from the other tenants of its host. A tmpfs counts as memory."""
+    for task in tasks:
+        if fault.kind == TaskFault.KIND_CPU and not spec_of(task).resources.cpu_limit_millis:
+            return "it has no CPU limit, so the load would slow down other tenants; set deploy.resources.limits.cpus"
+        if fault.kind == TaskFault.KIND_DISK and not spec_of(task).resources.memory_limit_bytes:
+            return (
+                "it has no memory limit, so a full tmpfs could affect other tenants; set deploy.resources.limits.memory"
+            )
+    return ""
+
+
+def standing_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> Standing:
+    """As if these tasks were not ready."""
+    tasks = list(store.table(objects.Task).by("service", service.meta.id))
+    for index, task in enumerate(tasks):
+        if task.meta.id in task_ids:
+            tasks[index] = objects.Task()
+            tasks[index].CopyFrom(task)
+            tasks[index].status.ready = False
+    return standing_of(service, tasks, {node.meta.id: node for node in store.table(objects.Node)})
+
+
+def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:
+    """Why the service cannot do without these tasks; empty where it can."""
+    left = standing_without(store, service, task_ids)
+    if left.room >= 0:
+        return ""
+    return (
+        f"the disruption budget is {budget_text(service.spec.disruption_budget)}: {left.required} of {left.wanted} "
+        f"tasks must stay ready, and the experiment leaves {left.available}"
+    )
+
+
+def fill_bytes(fault: TaskFault, used_bytes: int, whole_bytes: int, shared_percent_max: int | None) -> int:
+    """How much of a file system to take. `shared_percent_max`: how full it may get; None: the task has it alone."""
+    if shared_percent_max is None:
+        return min(fault.size_bytes or whole_bytes, whole_bytes - used_bytes)
+    room_bytes = max(whole_bytes * shared_percent_max // 100 - used_bytes, 0)
+    if not 0 < fault.size_bytes <= room_bytes:
+        raise Refused(
+            f"{fault.path} is on a disk that others use too, which may be filled to {shared_percent_max} %: give a "
+            f"--size of at most {bytes_text(room_bytes)}, or mount a tmpfs there",
+            Kind.NOT_POSSIBLE,
+        )
+    return fault.size_bytes

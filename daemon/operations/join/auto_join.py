@@ -1,0 +1,133 @@
+"""A host with `[join] addresses` tries until it is in a cluster, and a voter with `announce` lets it find one."""
+
+from __future__ import annotations
+
+import logging
+import random
+import stat
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import trio
+
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.discovery import Discovery
+from daemon.node.identity import tokens
+from daemon.node.identity.identity import IdentityBroken
+from daemon.operations.join.client import cas_at
+from daemon.operations.join.discovery import Finder
+from proto.control_pb2 import JoinClusterRequest
+from proto.process import beat, clock
+from proto.process.sockets import Sockets
+from spec.encodings import NotText, read_text
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 1.0  # at the token file; also the first pause
+SEARCH_PAUSE_S_MAX = 10.0
+REFUSED_PAUSE_S_MAX = 30.0  # well within the join port's limit of wrong tokens
+PROBLEMS_SHOWN_MAX = 3
+REFUSERS_MAX = 64
+TOKEN_FILE_BYTES_MAX = 4096
+_LOOKING = "it is looking for one"
+
+
+class AutoJoin:
+    """`problem`: why the host is not in."""
+
+    def __init__(self, config: Config, discovery: Discovery, sockets: Sockets) -> None:
+        self.problem = _LOOKING
+        self._config = config
+        self._discovery = discovery
+        self._sockets = sockets
+        self._refusers: list[str] = []  # the last one last: another voter, or the other family, may do better
+
+    async def run(
+        self, wait_outside: Callable[[], Awaitable[str]], join: Callable[[JoinClusterRequest], Awaitable[None]]
+    ) -> None:
+        """Until cancelled. `wait_outside` returns when the host is in no cluster, with what keeps it from
+        joining, if anything. `join` raises Refused."""
+        pause_s = LOOK_S
+        while True:
+            obstacle = await wait_outside()
+            token, problem = ("", obstacle) if obstacle else await trio.to_thread.run_sync(self._token)
+            if not token:
+                self._report(problem)
+                pause_s = LOOK_S
+                await beat.sleep(LOOK_S)
+                continue
+            try:
+                await self._attempt(token, join)
+            except (Refused, IdentityBroken, OSError) as error:
+                self._report(str(error))
+                searches = isinstance(error, Refused) and error.kind is Kind.UNAVAILABLE
+                pause_s = min(2 * pause_s, SEARCH_PAUSE_S_MAX if searches else REFUSED_PAUSE_S_MAX)
+                with trio.move_on_after(pause_s * random.uniform(0.5, 1)):  # noqa: S311
+                    await self._wait_for_other_token(token)
+                    pause_s = LOOK_S
+
+    async def _attempt(self, token: str, join: Callable[[JoinClusterRequest], Awaitable[None]]) -> None:
+        finder, port = Finder(self._config, self._discovery), self._config.join.port
+        place = await finder.find(lambda at: cas_at(at, port, token, clock.unix_ms(), self._sockets), self._refusers)
+        if place is None:
+            raise Refused(_summary(finder.problems), Kind.UNAVAILABLE)
+        self._refusers = [*(each for each in self._refusers if each != place), place][-REFUSERS_MAX:]
+        await join(JoinClusterRequest(address=place, token=token))
+        self._refusers, self.problem = [], _LOOKING
+
+    async def _wait_for_other_token(self, token: str) -> None:
+        while (await trio.to_thread.run_sync(self._token))[0] == token:
+            await beat.sleep(LOOK_S)
+
+    def _token(self) -> tuple[str, str]:
+        """The token to try; or none, and why."""
+        try:
+            return read_token(self._config.join.token_file), ""
+        except Refused as refused:
+            return "", refused.message
+
+    def _report(self, problem: str) -> None:
+        if problem != self.problem:
+            logger.warning("this host has not joined a cluster: %s", problem)
+        self.problem = problem
+
+
+def read_token(path: Path) -> str:
+    """Raises Refused, which never quotes the file."""
+    try:
+        mode = path.stat().st_mode
+        if not stat.S_ISREG(mode):
+            raise Refused("it is not a regular file")
+        text = read_text(path, TOKEN_FILE_BYTES_MAX).strip()
+        if not text:
+            raise Refused("it is empty")
+        if mode & stat.S_IROTH:
+            raise Refused(f"every user can read it; run `chmod 600 {path}`")
+        if len(text.split()) > 1:
+            raise Refused("it holds more than a token; `fairway token create -q` prints only the token")
+        tokens.parse(text)
+    except FileNotFoundError:
+        raise Refused(f"it waits for a token in {path}; `fairway token create --role worker -q` prints one") from None
+    except OSError as error:
+        raise Refused(f"{path} cannot be read: {error.strerror}") from None
+    except (NotText, Refused) as error:
+        raise Refused(f"{path} cannot be used: {error}") from None
+    return text
+
+
+def _summary(problems: list[Refused]) -> str:
+    """In an order that does not change from round to round; what answered comes before what did not."""
+    ordered = sorted(problems, key=lambda each: (each.kind is Kind.UNAVAILABLE, each.message))
+    texts = list(dict.fromkeys(each.message for each in ordered))
+    more = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []
+    return "; ".join([*texts[:PROBLEMS_SHOWN_MAX], *more])
+
+
+async def announce(discovery: Discovery, node_id: str, own_address: Callable[[], str], port: int) -> None:
+    """Announces a voter's join port on its LAN until cancelled, also after its address has changed."""
+    while True:
+        address = own_address()
+        async with discovery.announced(node_id, address, port):
+            while own_address() == address:
+                await beat.sleep(beat.CALM_S)

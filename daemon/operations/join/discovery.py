@@ -1,0 +1,132 @@
+"""From `[join] addresses` to a join port of the token's cluster. Nothing secret is sent on the way."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from daemon.node.config.checks import address_error
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.discovery import Discovery
+from proto.rules.addresses import place_text, split_place
+from proto.rules.join_addresses import LAN, PROGRAM_PREFIX, command_of
+
+PLACES_MAX = 64  # of one entry in one round; a longer list gives another sample each time
+LOOK_UP_S_MAX = 30.0  # of one entry
+HEAD_START_S = 0.3  # of a place before the next is tried too
+
+
+class Finder:
+    """One search. `problems` says why each entry or place was of no use."""
+
+    def __init__(self, config: Config, discovery: Discovery) -> None:
+        self.problems: list[Refused] = []
+        self._config = config
+        self._discovery = discovery
+
+    async def find(self, greet: Callable[[str], Awaitable[object]], last: Sequence[str]) -> str | None:
+        """The first HOST:PORT for which `greet` raises no Refused. Entries are looked up at the same time, so one that
+        hangs delays no other. The places in `last` are tried only if no other answers, in that order."""
+        found: list[str] = []
+        seen: set[str] = set()
+
+        async def try_place(place: str, failed: trio.Event) -> None:
+            try:
+                await greet(place)
+            except Refused as refused:
+                self.problems.append(refused)
+                failed.set()
+            else:
+                found.append(place)
+                search.cancel()
+
+        async def try_places(places: Sequence[str]) -> None:
+            async with trio.open_nursery() as tries:
+                for place in places:
+                    failed = trio.Event()
+                    tries.start_soon(try_place, place, failed)
+                    with trio.move_on_after(HEAD_START_S):
+                        await failed.wait()
+
+        async def try_entry(entry: str) -> None:
+            places = [place for place in await self._places(entry) if place not in seen]
+            seen.update(places)
+            await try_places([place for place in places if place not in last])
+
+        with trio.CancelScope() as search:
+            async with trio.open_nursery() as entries:
+                for entry in self._config.join.addresses:
+                    entries.start_soon(try_entry, entry)
+            await try_places([place for place in last if place in seen])
+        return found[0] if found else None
+
+    async def _places(self, entry: str) -> list[str]:
+        """In random order, so that many hosts spread over the voters."""
+        found: set[tuple[str, int]] = set()
+        with trio.move_on_after(LOOK_UP_S_MAX) as limit:
+            if entry == LAN:
+                found.update(await self._on_lan())
+            else:
+                named = await self._printed(entry) if entry.startswith(PROGRAM_PREFIX) else [entry]
+                for text in _sample(named):
+                    found.update(await self._resolved(*split_place(text, self._config.join.port)))
+        if limit.cancelled_caught:
+            self._note(f"{_shown(entry)} gave no answer within {LOOK_UP_S_MAX:g} s")
+        return _sample([place_text(*place) for place in sorted(found)])
+
+    async def _resolved(self, host: str, port: int) -> list[tuple[str, int]]:
+        if address_error(host) is None:
+            return [(host, port)]
+        try:
+            return [(address, port) for address in await self._discovery.resolve(host)]
+        except OSError as error:
+            self._note(f"the name {host} cannot be resolved: {error.strerror or error}")
+            return []
+
+    async def _printed(self, entry: str) -> list[str]:
+        """Its output is not quoted: a program that fails may print credentials."""
+        try:
+            words = (await self._discovery.run(command_of(entry))).decode("utf-8-sig", "replace").split()
+        except OSError as error:
+            problem = f"cannot be run: {error.strerror}"
+        except ValueError as error:
+            problem = str(error)
+        else:
+            if words and all(map(_is_place, words)):
+                return words
+            problem = "printed something other than addresses" if words else "printed no address"
+        self._note(f"{_shown(entry)} {problem}")
+        return []
+
+    async def _on_lan(self) -> list[tuple[str, int]]:
+        try:
+            found = await self._discovery.ask_lan(self._config.host.advertise_address)
+        except OSError as error:
+            self._note(f"the LAN cannot be asked by mDNS: {error.strerror or error}")
+            return []
+        if not found:
+            self._note("no voter answers on the LAN: voters need `announce = true` in [join], and 5353/udp open")
+        return found
+
+    def _note(self, message: str) -> None:
+        self.problems.append(Refused(message, Kind.UNAVAILABLE))
+
+
+def _sample(texts: Sequence[str]) -> list[str]:
+    return random.sample(texts, min(len(texts), PLACES_MAX))
+
+
+def _is_place(text: str) -> bool:
+    try:
+        split_place(text, 0)
+    except ValueError:
+        return False
+    return True
+
+
+def _shown(entry: str) -> str:
+    """Without a program's arguments, which may hold a secret."""
+    return command_of(entry)[0] if entry.startswith(PROGRAM_PREFIX) else entry

@@ -1,0 +1,79 @@
+"""What on a host's disk keeps it from joining by itself: it has left a cluster, or is a copy of another host.
+
+Two small files in the state folder tell. Only hosts with `[join] addresses` write them. All of it blocks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from daemon.node.config.sections import Config
+from daemon.node.host import saved_view
+from daemon.node.identity.identity import Identity, forget_key
+from proto.process import durable
+
+
+class EarlierState:
+    def __init__(self, config: Config, machine_id: Callable[[], str]) -> None:
+        self._config = config
+        self._machine_id = machine_id
+        self._folder = config.host.state_folder
+        self._left = self._folder / "left-cluster"  # holds the cluster's name
+        self._machine = config.identity_folder / "machine"  # the one on which the host's key was made
+
+    def note_left(self, cluster_name: str) -> None:
+        """Before the identity goes, so that no crash lets the host back in."""
+        if self._config.join.addresses:
+            with contextlib.suppress(OSError):  # on a full disk, an empty file is enough
+                self._left.touch()
+                durable.write(self._left, cluster_name.encode(), 0o600)
+        self._machine.unlink(missing_ok=True)
+
+    def note_entered(self) -> None:
+        self._left.unlink(missing_ok=True)
+
+    def obstacle(self) -> str:
+        """Why this host, which is in no cluster, must not join one by itself; empty if it may."""
+        with contextlib.suppress(FileNotFoundError):
+            name = self._left.read_text(errors="replace")
+            return (
+                f"it left the cluster {name or 'that it was in'}, or was removed from it. To let it join again as a "
+                f"new host, delete {self._left}"
+            )
+        old = [path for name in ("raft", *saved_view.FILES) if (path := self._folder / name).exists()]
+        if old and not self._machine.exists():
+            return f"it has state of an earlier cluster. If that is no longer needed, delete {', '.join(map(str, old))}"
+        return ""
+
+    def claim_key(self) -> None:
+        """Before an attempt. A key that an attempt on another machine has left came with an image: all its copies
+        would be one node."""
+        if self._recorded() != self._machine_id():
+            forget_key(self._config.identity_folder)
+            durable.make_folder(self._config.identity_folder, 0o700)
+            self._record()
+
+    def copy_problem(self, identity: Identity, has_its_address: bool) -> str:
+        """Not empty if `identity` is that of another host. New hardware alone does not make a copy, nor does a new
+        address: a copy that runs beside its original has both."""
+        if self._recorded() in (None, self._machine_id()):
+            return ""
+        if has_its_address:
+            with contextlib.suppress(OSError):
+                self._record()
+            return ""
+        return (
+            f"its disk is a copy of that of {identity.membership.node_name}: the machine and the address are not those "
+            f"that joined. To join as a new host, stop fairwayd, empty {self._folder} (its volumes too) and start it. "
+            f"If this is {identity.membership.node_name} itself, delete {self._machine} and restart fairwayd"
+        )
+
+    def _recorded(self) -> str | None:
+        try:
+            return self._machine.read_text(errors="replace")
+        except FileNotFoundError:
+            return None
+
+    def _record(self) -> None:
+        durable.write(self._machine, self._machine_id().encode(), 0o600)

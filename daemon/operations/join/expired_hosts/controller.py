@@ -1,0 +1,56 @@
+"""On the leader: removes hosts that have been down for longer than their token allows."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, any_of
+from daemon.operations.join.expired_hosts.plan import is_due, is_gone, plan_forget, why_kept
+from proto import objects_pb2 as objects
+from proto.process import beat, clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+# A leader has itself seen a host down for this long, or for all of the host's time if that is shorter. So neither a
+# jump of the clock nor an outage of the voters removes a host that is about to return.
+WATCHED_S_MIN = 300.0
+
+
+class GoneHosts:
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._office: object = None
+        self._seen_s: dict[tuple[str, int], float] = {}  # by node id and the time at which it went down
+        self._kept: set[str] = set()
+
+    def loop(self) -> Loop:
+        return Loop("hosts that are gone", beat.CALM_S, self._work, needed=any_of(objects.Node, is_gone))
+
+    async def _work(self) -> None:
+        leading, store, now_s = self._voter.leading(), self._voter.store, trio.current_time()
+        before = self._seen_s if self._office is leading else {}
+        gone = {(node.meta.id, node.state_since_unix_ms): node for node in store.table(objects.Node).where(is_gone)}
+        self._office, self._seen_s = leading, {key: before.get(key, now_s) for key in gone}
+        self._kept &= {node_id for node_id, _ in gone}
+        for key, node in gone.items():
+            watched = now_s - self._seen_s[key] >= min(node.remove_after_ms / 1000, WATCHED_S_MIN)
+            if not watched or not is_due(node, clock.unix_ms()):
+                continue
+            if reason := why_kept(store, node):
+                if node.meta.id not in self._kept:
+                    logger.warning("%s is gone, but is not removed: %s", node.meta.name, reason)
+                self._kept.add(node.meta.id)
+            elif (await leading.writer.commit(partial(_plan, node.meta.id), "leader"))[0]:
+                logger.info("%s was removed: it was down for longer than its token allows", node.meta.name)
+                leading.sessions.end(node.meta.id)
+                await self._voter.peers.forget(node.meta.id)
+
+
+def _plan(node_id: str, store: Store, now_unix_ms: int, _new_id: object) -> tuple[TransactionBuilder, bool]:
+    return plan_forget(store, node_id, now_unix_ms)

@@ -1,0 +1,52 @@
+"""Which hosts of a token with `--remove-after` the cluster forgets. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from daemon.state.claims import whole_copies
+from daemon.state.cordons import comes_back
+from daemon.state.disconnected import cut_off_hosts
+from daemon.workloads.commands.nodes import plan_remove_node
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+def is_gone(node: objects.Node) -> bool:
+    """Whether its time runs. It does not while the cluster expects the host back."""
+    expected = node.held or node.awaited_until_unix_ms or comes_back(node)
+    return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not expected
+
+
+def why_kept(store: Store, node: objects.Node) -> str:
+    """Why only an operator may remove it; empty if the cluster may."""
+    if node.voter or node.role != objects.NODE_ROLE_WORKER:
+        return "it is a voter"
+    volumes = store.table(objects.Volume)
+    if volumes.by("node", node.meta.id):
+        return "it holds a volume"
+    for volume in volumes.grouped(_hosts_of_copies, node.meta.id):
+        home = store.get(objects.Node, volume.node_id)
+        if home is None or home.state != objects.NODE_STATE_READY or volume.HasField("search") or volume.problem:
+            return "it may hold the last copy of a volume"
+    return "its site may only be cut off" if node.meta.id in cut_off_hosts(store) else ""
+
+
+def plan_forget(store: Store, node_id: str, now_unix_ms: int) -> tuple[TransactionBuilder, bool]:
+    """The removal of the host if it is due, and whether it is."""
+    node = store.get(objects.Node, node_id)
+    if node is None or not is_due(node, now_unix_ms) or why_kept(store, node):
+        return TransactionBuilder(), False
+    try:
+        return plan_remove_node(store, control.RemoveNodeRequest(node=node_id))[1], True
+    except Refused:  # what `node rm` does only with --force is left to an operator
+        return TransactionBuilder(), False
+
+
+def is_due(node: objects.Node, now_unix_ms: int) -> bool:
+    return is_gone(node) and now_unix_ms - node.state_since_unix_ms >= node.remove_after_ms
+
+
+def _hosts_of_copies(volume: objects.Volume) -> list[str]:
+    return [copy.node_id for copy in whole_copies(volume)]

@@ -1,0 +1,82 @@
+"""A host that has lost its key takes the place of its old node. Pure.
+
+A node's id is the hash of its key, so the host is a new node, to which all that was the old one's is passed. That gives
+it the volumes, and the secrets of their tasks: it takes a token that an admin has made for this one node.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.claims import copy_on
+from daemon.state.leases import leases_held_by
+from daemon.workloads.commands.nodes import lose_task, without_its_route_keys
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.volumes.storage import CSI
+
+_OF_THE_OLD_DAEMON = (
+    "life",
+    "conditions",
+    "voter",
+    "state",
+    "state_message",
+    "awaited_until_unix_ms",
+    "held",
+    "missed",
+)
+
+
+def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects.Node | None:
+    """The node whose place the host `node_id` takes; None if it joins as itself. Raises Refused."""
+    if token.replaces_node_id in ("", node_id) or node_id in token.used_by:
+        return None
+    old = store.get(objects.Node, token.replaces_node_id)
+    if old is None:
+        raise Refused("the node that this token replaces is no longer in the cluster", Kind.NOT_POSSIBLE)
+    if (own := store.get(objects.Node, node_id)) is not None:
+        raise Refused(f"this host is {own.meta.name}, and the token is for {old.meta.name}", Kind.CONFLICT)
+    if old.state == objects.NODE_STATE_READY:  # it takes some seconds to notice that a daemon is gone
+        why = f"{old.meta.name} is up, so no other host can take its place; if it has just gone down, try again"
+        raise Refused(why, Kind.UNAVAILABLE)
+    return old
+
+
+def succeed(
+    store: Store, builder: TransactionBuilder, cluster: objects.Cluster, old: objects.Node, node: objects.Node
+) -> objects.Cluster:
+    """Passes on to `node`, a changed copy of `old` with another id, what was that one's. Returns the cluster as it is
+    then; storing it and `node` is left to the caller. The tasks are replaced, as when a host is removed."""
+    old_id, node_id = old.meta.id, node.meta.id
+    for name in _OF_THE_OLD_DAEMON:
+        node.ClearField(name)  # type: ignore[arg-type]
+    builder.delete(old)
+    for lease in map(deepcopy, leases_held_by(store, old_id)):
+        if lease.kind in (objects.Lease.KIND_HOST_BLOCK, objects.Lease.KIND_NODE_ORDINAL):
+            lease.holder_id = node_id  # the volumes of a global service are named after the ordinal
+            builder.update(lease)
+        else:
+            builder.delete(lease)
+    for task in store.table(objects.Task).by("node", old_id):
+        lose_task(store, builder, task, f"host {old.meta.name} has joined again with a new key")
+    for volume in store.table(objects.Volume):
+        # Nothing says that this is the same machine, so a CSI volume is first detached, as from a removed host.
+        if volume.storage.driver != CSI and (volume.node_id == old_id or copy_on(volume, old_id)):
+            after = deepcopy(volume)
+            if after.node_id == old_id:
+                after.node_id = node_id
+            if (copy := copy_on(after, old_id)) is not None:
+                copy.node_id = node_id
+            builder.update(after)
+    for image in (deepcopy(each) for each in store.table(objects.Image) if old_id in each.node_ids):
+        image.node_ids.remove(old_id)  # the host reports what it has
+        builder.update(image)
+    cluster = deepcopy(without_its_route_keys(store, cluster, old))
+    for permission in cluster.permissions:
+        if permission.node_id == old_id:
+            permission.node_id = node_id
+    if cluster.sites.relay_node_id == old_id:
+        cluster.sites.relay_node_id = node_id
+    return cluster

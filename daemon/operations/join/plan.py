@@ -1,0 +1,263 @@
+"""Whether a host may join, and what the store then holds: pure; leases, MAC and signature are arguments."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Protocol
+
+from daemon.leader.feature_level.plan import too_old
+from daemon.leader.reports.address import version_of
+from daemon.network.sites.roster import stored_roster
+from daemon.node.config.checks import unicast_address_error
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import tokens
+from daemon.node.identity.address_pools import network_text, partly_hidden
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.identity import KNOWN_NODES_MAX
+from daemon.node.identity.key_wrapping import public_key_der, wrap
+from daemon.node.identity.keys import PublicKey, node_id_of, public_key_sha256
+from daemon.node.identity.network_settings import check_outside_pools, check_reached
+from daemon.node.identity.node_names import node_name_error, own_labels_error
+from daemon.node.known_peers import has_voter_role
+from daemon.operations.join.node_replacement import predecessor, succeed
+from daemon.state import site_rules as rules
+from proto import host_pb2
+from proto import objects_pb2 as objects
+from proto.rules.paths import inner_pool_clash
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.http.service import INGRESS_LABEL
+
+
+class HostLeases(Protocol):
+    """What a new node leases: see daemon/state/leases.py."""
+
+    def host_block(self, node_id: str) -> tuple[objects.Lease, str]: ...
+    def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]: ...
+
+
+# The certificate's PEM and when it expires (Unix time in ms).
+Sign = Callable[[PublicKey], tuple[bytes, int]]
+
+
+def plan_join(
+    store: Store,
+    request: host_pb2.JoinRequest,
+    key: PublicKey,
+    now_unix_ms: int,
+    leases: HostLeases,
+    tunnel_mac: Callable[[str], str],
+    sign: Sign,
+    cluster_key: bytes,
+    seen: str = "",
+) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+    """The transaction that adds (or, for the same key, renews) the node, and the reply to it.
+
+    `key` is the request's, proved to be the host's; `seen`: the address that it came from. Raises Refused: DENIED for
+    the token, INVALID for what the host says of itself,
+    CONFLICT for a name or address that another node has, EXHAUSTED.
+    """
+    cluster = cluster_of(store)
+    token = store.get(objects.JoinToken, request.token_id)
+    node_id = node_id_of(key)
+    problem = tokens.check(token, request.token_secret, now_unix_ms, node_id)
+    if problem is not None or token is None:
+        raise Refused(problem or "the join token is not known", Kind.DENIED)
+    _check_request(store, cluster, request, token.strict)
+    about = request.description
+    old = too_old(store, request.name, about.feature_level, about.fairway_version)
+    if old:
+        raise Refused(f"host {request.name!r} cannot join: {old}, then join again", Kind.NOT_POSSIBLE)
+    replaced = predecessor(store, token, node_id)
+    before = replaced or store.get(objects.Node, node_id)
+    if token.replaces_node_id and before is not None:
+        request = deepcopy(request)
+        request.name = before.meta.name
+    _check_free(store, request, (before.meta.id if before is not None else node_id))
+    builder = TransactionBuilder()
+    certificate_pem, expires_unix_ms = sign(key)
+    if before is None:
+        node = objects.Node(
+            meta=objects.Meta(id=node_id, tenant="default", format=1),
+            availability=objects.AVAILABILITY_ACTIVE,
+            public_key_sha256=public_key_sha256(key),
+            state=objects.NODE_STATE_UNSPECIFIED,
+            state_since_unix_ms=now_unix_ms,
+            network=_lease_network(builder, leases, node_id, tunnel_mac),
+        )
+    else:
+        node = deepcopy(before)
+        # What a host with a vote becomes is for the leader's membership to decide, not for a token.
+        if before.voter and token.role != objects.NODE_ROLE_VOTER:
+            raise Refused(
+                f"{before.meta.name} votes in this cluster; a worker's token cannot change that. "
+                "Use a voter's token, or remove the node first with `fairway node rm`",
+                Kind.CONFLICT,
+            )
+    _describe(node, request, token, expires_unix_ms)
+    _place(store, node, request, seen)
+    stretched = rules.with_node(store, cluster, node)
+    if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
+        node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
+        node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
+        node.state_since_unix_ms = now_unix_ms
+        stretched = succeed(store, builder, stretched, replaced, node)
+    if stretched != cluster:
+        builder.update(stretched)
+    node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
+    # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
+    node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
+    new_worker = before is None and node.role != objects.NODE_ROLE_VOTER
+    if left_out := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
+        node.meta.labels[INGRESS_LABEL] = "false"
+    if before is None or replaced is not None:
+        builder.create(node)
+    else:
+        builder.update(node)
+    used = deepcopy(token)
+    used.used_count += 1
+    if node_id not in used.used_by:
+        used.used_by.append(node_id)
+        del used.used_by[: -tokens.USERS_KEPT_MAX]
+    builder.update(used)
+    reply = _reply(store, cluster, node, certificate_pem, cluster_key)
+    reply.roster.CopyFrom(stored_roster(store, node, stretched))
+    for known in (reply.nodes, reply.roster.nodes) if replaced is not None else ():
+        for stale in [each for each in known if each.meta.id == token.replaces_node_id]:
+            known.remove(stale)
+    reply.warnings.extend(rules.join_warnings(store, stretched, node, seen))
+    reply.warnings.extend(
+        f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
+        for network, pool in partly_hidden(_pools(cluster), about.routes)
+    )
+    encrypts = cluster.network.encryption == objects.ENCRYPTION_WIREGUARD
+    if encrypts and (clash := inner_pool_clash(node.meta.name, node.address)):
+        reply.warnings.append(f"{clash}; other hosts may not reach it")
+    if left_out:
+        reply.warnings.append(
+            "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
+            f"`fairway node label {node.meta.name} {INGRESS_LABEL}=true`"
+        )
+    return builder, reply
+
+
+def _pools(cluster: objects.Cluster) -> tuple[str, str]:
+    return cluster.network.host_pool, cluster.network.vip_pool
+
+
+def host_network(block: str, ordinal: int, mac: str) -> objects.NodeNetwork:
+    """A node's place on the overlay: the first host address of its block is its own."""
+    first = ipaddress.ip_network(block).network_address + 1
+    return objects.NodeNetwork(block=block, tunnel_address=str(first), tunnel_mac=mac, ordinal=ordinal)
+
+
+def _lease_network(
+    builder: TransactionBuilder, leases: HostLeases, node_id: str, tunnel_mac: Callable[[str], str]
+) -> objects.NodeNetwork:
+    block_lease, block = leases.host_block(node_id)
+    ordinal_lease, ordinal = leases.node_ordinal(node_id)
+    builder.create(block_lease)
+    builder.create(ordinal_lease)
+    return host_network(block, ordinal, tunnel_mac(node_id))
+
+
+def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.JoinRequest, strict: bool) -> None:
+    problem = (
+        node_name_error(request.name)
+        or own_labels_error(request.labels, strict)
+        or unicast_address_error(request.address)
+    )
+    ports = {"API": request.api_port, "raft": request.raft_port, "join": request.join_port}
+    for what, port in ports.items():
+        if not 0 < port < 65_536:
+            problem = problem or f"{port} is not a port for its {what}"
+    if problem is not None:
+        raise Refused(f"host {request.name[:64]!r} cannot join: {problem}")
+    check_outside_pools(cluster.network, request.address)
+    check_reached(_pools(cluster), request.description.routes, f"let {request.name} join")
+    _check_family(store, request)
+
+
+def _check_family(store: Store, request: host_pb2.JoinRequest) -> None:
+    """The overlay has one kind of outer packet: every host must be reached by the same family."""
+    wanted = ipaddress.ip_address(request.address).version
+    other = 10 - wanted  # 4 and 6
+    for node in store.table(objects.Node).grouped(_family, str(other)):
+        raise Refused(
+            f"host {request.name!r} cannot join: its address {request.address} is an IPv{wanted} address, and the "
+            f"cluster's hosts reach each other by IPv{other} ({node.meta.name} is at {node.address}); "
+            f"give the host's IPv{other} address: --address ADDRESS"
+        )
+
+
+def _family(node: objects.Node) -> list[str]:
+    return [str(version_of(node.address))]
+
+
+def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> None:
+    named = store.table(objects.Node).unique("name", request.name)
+    if named is not None and named.meta.id != node_id:
+        raise Refused(
+            f"the cluster has a node named {request.name} already, with another key, at {named.address}. "
+            f"If this is that host, it gets back its node and its volumes with a token from `fairway token create "
+            f"--replace {request.name}`. If not, give another name",
+            Kind.CONFLICT,
+        )
+
+
+def _place(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
+    """A host that joins again keeps its public address, unless it gives another."""
+    if request.public_address:
+        rules.set_public_address(node, request.public_address, seen)
+    if request.site_key and not rules.is_free_key(store, node.meta.id, request.site_key):
+        raise Refused(f"host {request.name!r} cannot join: the key of its tunnel is not one of its own")
+    node.site_key = request.site_key
+    if node.meta.id not in store.table(objects.Node):
+        rules.require_zone(store, node)
+    for other in rules.same_address(store, node, node.address):
+        raise Refused(
+            f"address {request.address} is that of node {other.meta.name} already. Give this host's own "
+            f"address; or, to take that node's place with its volumes, use a token from `fairway token create "
+            f"--replace {other.meta.name}`",
+            Kind.CONFLICT,
+        )
+
+
+def _describe(
+    node: objects.Node,
+    request: host_pb2.JoinRequest,
+    token: objects.JoinToken,
+    certificate_expires_unix_ms: int,
+) -> None:
+    node.meta.name = request.name
+    for label, value in request.labels.items():
+        node.meta.labels[label] = value
+    node.meta.labels.update(token.labels)
+    node.role = token.role
+    node.remove_after_ms = token.remove_after_ms
+    node.address = request.address
+    node.api_port = request.api_port
+    node.raft_port = request.raft_port
+    node.join_port = request.join_port
+    node.certificate_expires_unix_ms = certificate_expires_unix_ms
+    node.description.CopyFrom(request.description)
+
+
+def _reply(
+    store: Store, cluster: objects.Cluster, node: objects.Node, certificate_pem: bytes, cluster_key: bytes
+) -> host_pb2.JoinReply:
+    voter = node.role == objects.NODE_ROLE_VOTER
+    others = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
+    # Those that have a vote first: they are sure to be there.
+    known = sorted(others, key=lambda other: (not other.voter, other.meta.id))
+    return host_pb2.JoinReply(
+        node_id=node.meta.id,
+        certificate_pem=certificate_pem,
+        cluster_id=cluster.meta.id,
+        cluster_name=cluster.meta.name,
+        voter=voter,
+        cluster_key=cluster_key if voter else b"",
+        nodes=known[:KNOWN_NODES_MAX],
+    )

@@ -1,0 +1,118 @@
+"""The leader's part of joining: checks, plans and commits, then answers."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from daemon.network.sites.roster import stored_roster
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import tokens
+from daemon.node.identity.authority import cluster_of, open_authority
+from daemon.node.identity.certificates import load_certificate, validity_unix_ms
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.key_wrapping import cluster_key_for
+from daemon.node.identity.keys import PublicKey, node_id_of, requested_key
+from daemon.node.identity.own_renewal import backdated
+from daemon.node.identity.renewal_plan import has_api_name, sign_renewal
+from daemon.node.rpc.errors import removal
+from daemon.operations.join.plan import plan_join
+from daemon.state.leases import LeasePool
+from proto import host_pb2
+from proto import objects_pb2 as objects
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+if TYPE_CHECKING:
+    from daemon.leader.writer import Writer
+
+logger = logging.getLogger(__name__)
+
+
+def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
+    """Whether it has a valid token, or is signed by the key of a node."""
+    if not request.token_id:
+        try:
+            return node_id_of(requested_key(request.certificate_request_pem)) in store.table(objects.Node)
+        except ValueError:
+            return False
+    return tokens.check(store.get(objects.JoinToken, request.token_id), request.token_secret, clock.unix_ms()) is None
+
+
+def _member(store: Store, node_id: str) -> objects.Node:
+    if (node := store.get(objects.Node, node_id)) is None:
+        raise Refused("the join token is missing, and this host is no node of the cluster", Kind.DENIED, removal().code)
+    return node
+
+
+class Registration:
+    """`register` is what daemon/operations/join/server.py calls; `writer` gives the leader's or raises Refused."""
+
+    def __init__(self, identity: Identity, writer: Callable[[], Writer], tunnel_mac: Callable[[str], str]) -> None:
+        self._identity = identity
+        self._writer = writer
+        self._tunnel_mac = tunnel_mac
+
+    async def register(self, request: host_pb2.JoinRequest, peer_address: str) -> host_pb2.JoinReply:
+        """Adds the host; the reply is sent only after the commit. Without a token it must be a node of the cluster: its
+        certificate has expired or is from a dropped CA, and it gets a new one. Raises Refused."""
+        try:
+            key = requested_key(request.certificate_request_pem)
+        except ValueError as error:
+            raise Refused(f"the host's certificate request was refused: {error}") from error
+        if request.roster_only and not request.token_id:
+            store = self._writer().store
+            return host_pb2.JoinReply(roster=stored_roster(store, _member(store, node_id_of(key))))
+
+        def plan(
+            store: Store, now_unix_ms: int, _new_id: Callable[[], str]
+        ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+            if not request.token_id:
+                return self._renew(store, request, node_id_of(key), now_unix_ms)
+            return self._plan(store, request, key, now_unix_ms, peer_address)
+
+        reply, _ = await self._writer().commit(plan, "join")
+        if not request.token_id:
+            logger.info(
+                "%s (%s) has a new certificate; its old one was no longer valid", request.name[:64], peer_address
+            )
+            return reply
+        logger.info("%s joined as %s (%s)", peer_address, request.name, reply.node_id)
+        return reply
+
+    def renew_alone(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
+        """By this voter's own state: the host that asks may be the one that a majority lacks. None: refused."""
+        if request.token_id or request.roster_only:
+            return None
+        try:
+            node_id = node_id_of(requested_key(request.certificate_request_pem))
+            return self._renew(store, request, node_id, backdated(clock.unix_ms()))[1]
+        except (Refused, ValueError):
+            return None
+
+    def _renew(
+        self, store: Store, request: host_pb2.JoinRequest, node_id: str, now_unix_ms: int
+    ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+        """Who has the certificate can do nothing with it without the node's key, which signed the request."""
+        _member(store, node_id)
+        pem = request.certificate_request_pem
+        builder, renewed = sign_renewal(store, self._identity.cluster_key, node_id, pem, now_unix_ms)
+        return builder, host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
+
+    def _plan(
+        self, store: Store, request: host_pb2.JoinRequest, key: PublicKey, now_unix_ms: int, seen: str
+    ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+        cluster_key = cluster_key_for(store, self._identity)
+        cluster = cluster_of(store)
+
+        def sign(public_key: PublicKey) -> tuple[bytes, int]:
+            # Only now: a wrong token never gets as far as opening the CA's key.
+            authority = open_authority(cluster, cluster_key)
+            holders = store.get(objects.Node, node_id_of(public_key)), store.get(objects.JoinToken, request.token_id)
+            api_name = any(has_api_name(cluster, each.role) for each in holders if each is not None)
+            pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms, api_name)
+            return pem, validity_unix_ms(load_certificate(pem))[1]
+
+        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key, seen)

@@ -1,0 +1,79 @@
+"""A host of a stretched cluster that gets no session asks the voters' join port for its roster.
+
+That port is reached outside of the tunnel. So a host finds back after the voters were replaced while it was away, and
+one that was removed, which no tunnel takes any more, learns so.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+
+import trio
+
+from daemon.network.sites.directory import Paths
+from daemon.node.errors import Refused
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import certificate_request_pem
+from daemon.node.join_port.client import ask
+from daemon.node.rpc.errors import is_removal
+from proto import objects_pb2 as objects
+from proto.formats.authorities import fingerprints
+from proto.host_pb2 import JoinRequest
+from proto.process import beat, clock
+from proto.process.sockets import Sockets
+
+logger = logging.getLogger(__name__)
+
+WAIT_S_MIN, WAIT_S_MAX = 4.0, 16.0  # without a session, between tries
+ASK_S_MAX = 5.0
+
+
+class RosterClient:
+    """`stored_voters`: as this host's own part in consensus knows them."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        paths: Paths,
+        sockets: Sockets,
+        stored_voters: Callable[[], Iterable[objects.Node]],
+        connected: Callable[[], bool],
+        removed: Callable[[], None],
+    ) -> None:
+        self._identity, self._paths, self._sockets = identity, paths, sockets
+        self._stored_voters, self._connected, self._removed = stored_voters, connected, removed
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        wait_s = WAIT_S_MIN
+        while True:
+            while self._paths.sites is None:
+                await self._paths.changed.wait()
+            was_connected = self._connected()
+            await beat.sleep(wait_s)
+            if was_connected or self._connected():
+                wait_s = WAIT_S_MIN
+                continue
+            wait_s = min(2 * wait_s, WAIT_S_MAX)
+            self._paths.learn_missing(self._stored_voters())
+            with trio.move_on_after(ASK_S_MAX):
+                async with trio.open_nursery() as nursery:
+                    for node in self._paths.voters():
+                        nursery.start_soon(self._ask, node, nursery.cancel_scope)
+
+    async def _ask(self, node: objects.Node, others: trio.CancelScope) -> None:
+        identity = self._identity
+        request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
+        address = node.public_address or self._paths.address_of(node.meta.id, node.address)
+        try:
+            known = fingerprints(identity.ca_pem)
+            reply, _ = await ask(address, node.join_port, known, request, clock.unix_ms(), self._sockets)
+        except Refused as refused:
+            if is_removal(refused):
+                self._removed()
+            logger.debug("%s gave no roster: %s", node.meta.name, refused.message)
+            return
+        if reply.HasField("roster") and not self._connected():
+            self._paths.learn(reply.roster)
+            others.cancel()

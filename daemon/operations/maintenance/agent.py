@@ -1,0 +1,120 @@
+"""A host's part in maintenance: runs programs for the leader, verifies itself, and reports what updates it needs."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import trio
+
+from daemon.agent.network.agent import NetworkAgent
+from daemon.agent.reports import Reports
+from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
+from daemon.node.rpc.fan_out import ask_each
+from daemon.operations.maintenance.programs import Programs
+from daemon.operations.upgrade.fetching import PackageFetcher
+from net.network import Network
+from net.probes.plan import SMALL_PACKET_BYTES
+from proto import maintenance_pb2 as maintenance
+from proto import objects_pb2 as objects
+from proto.process import beat
+from runtime.runtime import Runtime
+from spec.words import names_text
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 30.0  # whether packages have changed
+REBOOT_LOOK_S = 600.0  # programs are restarted without that
+PROBED_HOSTS_MAX = 8
+
+
+@dataclass(frozen=True)
+class VerifiedParts:
+    """The parts of a host that must work again before its maintenance is over."""
+
+    node_id: str
+    system: System
+    runtime: Runtime
+    network: Network
+    network_agent: NetworkAgent
+    view: HostView
+    connected: Callable[[], bool]  # whether it has a session with a leader
+
+
+class HostMaintenance:
+    """`run` it."""
+
+    def __init__(self, programs: Programs, host: VerifiedParts, reports: Reports, packages: PackageFetcher) -> None:
+        self.packages = packages
+        self._programs = programs
+        self._system = host.system
+        self._host = host
+        self._reports = reports
+
+    async def run(self) -> None:
+        """Keeps the host's conditions current, until cancelled."""
+        known: tuple[int, ...] = ()
+        due_s = 0.0
+        while True:
+            try:
+                stamp = await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
+                changed, known = stamp != known, stamp
+                if changed or trio.current_time() >= due_s:
+                    due_s = trio.current_time() + REBOOT_LOOK_S
+                    await self._reboot_needed()
+                if changed:
+                    packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
+                    self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
+            except (OSError, subprocess.SubprocessError) as error:
+                logger.warning("cannot tell which updates this host needs: %s", error)
+            await beat.sleep(LOOK_S)
+
+    async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
+        if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):
+            request.command = self.packages.command(request.package)
+        node = self._host.view.node(self._host.node_id)
+        return await trio.to_thread.run_sync(self._programs.run, request, node.meta.name if node is not None else "")
+
+    async def read_log(self, request: maintenance.ReadMaintenanceLogRequest) -> maintenance.ReadMaintenanceLogReply:
+        data = await trio.to_thread.run_sync(self._programs.read_output, request.run_id, request.offset_bytes)
+        return maintenance.ReadMaintenanceLogReply(data=data)
+
+    async def verify(self) -> maintenance.VerifyHostReply:
+        return maintenance.VerifyHostReply(problems=await self._problems(), reboot_needed=await self._reboot_needed())
+
+    async def _problems(self) -> list[str]:
+        """What keeps tasks from working here."""
+        host = self._host
+        if not host.connected():
+            return ["it has no session with the leader"]
+        if host.runtime.error or not host.runtime.version:
+            return [f"containerd: {host.runtime.error or 'it does not answer'}"]
+        if host.network_agent.error or host.network.desired is None:
+            return [f"network: {host.network_agent.error or 'it is not set up'}"]
+        problems = [] if await host.network.names_answer() else ["its name server does not answer"]
+
+        async def probe(node: objects.Node) -> None:
+            if await host.network.probe(node.network.tunnel_address, SMALL_PACKET_BYTES) is None:
+                problems.append(f"it does not reach {node.meta.name} over the overlay")
+
+        peers = [
+            node
+            for node in host.view.nodes
+            if node.meta.id != host.node_id
+            and node.state == objects.NODE_STATE_READY
+            and node.availability == objects.AVAILABILITY_ACTIVE
+        ]
+        await ask_each(peers[:PROBED_HOSTS_MAX], probe)
+        return sorted(problems)
+
+    async def _reboot_needed(self) -> bool:
+        reasons = await trio.to_thread.run_sync(self._system.reboot_reasons, abandon_on_cancel=True)
+        self._report(REBOOT_NEEDED, "; ".join(reasons))
+        return bool(reasons)
+
+    def _report(self, kind: str, message: str) -> None:
+        self._reports.conditions(kind, [objects.NodeCondition(kind=kind, message=message)] if message else [])

@@ -1,0 +1,142 @@
+"""The leader's loops for maintenance: asks the hosts that are in progress, plans, and commits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import grpc
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.leader.writer import Author
+from daemon.node.errors import Refused
+from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.rpc.fan_out import ask_each
+from daemon.operations.maintenance import steps
+from daemon.operations.maintenance.plan import Question, in_progress, may_start_program, plan_runs, question
+from daemon.operations.maintenance.runs import open_runs
+from daemon.operations.maintenance.safety import Consensus
+from daemon.operations.maintenance.schedules import next_schedule, plan_window
+from daemon.state.draft import Draft
+from proto.maintenance_pb2 import (
+    Maintenance,
+    MaintenanceHost,
+    MaintenanceSchedule,
+    RunProgramRequest,
+    VerifyHostRequest,
+)
+from proto.process import clock
+from raft.status import RaftStatus
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.maintenance.runs import step_of
+
+T = TypeVar("T")
+
+BUSY_LOOK_S, WAITING_LOOK_S, IDLE_LOOK_S = 0.2, 1.0, 60.0
+ANSWER_S_MAX = 10.0
+VOTER_SILENT_MS_MAX = 1_000
+VOTER_LAG_ENTRIES_MAX = 100
+
+
+def consensus_of(status: RaftStatus) -> Consensus:
+    """As the leader sees it."""
+    leader_id, voters = status.leader_id or "", frozenset(status.voters)
+    following = {
+        peer.node_id
+        for peer in status.peers
+        if peer.connected
+        and 0 <= peer.last_heard_ms <= VOTER_SILENT_MS_MAX
+        and 0 <= peer.lag_entries <= VOTER_LAG_ENTRIES_MAX
+    }
+    return Consensus(leader_id, voters, voters & {leader_id, *following})
+
+
+async def commit_draft(context: VoterContext, change: Callable[[Draft], T], actor: str | Author = "leader") -> T:
+    """Raises Refused."""
+
+    def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, T]:
+        draft = Draft(store, now, new_id)
+        value = change(draft)
+        return draft.builder(), value
+
+    return (await context.leading().writer.commit(plan, actor))[0]
+
+
+class Maintainer:
+    """Keeps nothing between rounds: all that the next leader needs is in the store."""
+
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+
+    def loops(self) -> list[Loop]:
+        return [
+            Loop("maintenance runs", IDLE_LOOK_S, self._advance, wakes=changes_to("maintenances"), share_max=0.5),
+            Loop("maintenance windows", IDLE_LOOK_S, self._open_window, wakes=changes_to("schedules")),
+        ]
+
+    async def _advance(self) -> float | None:
+        context = self._context
+        runs = open_runs(context.store)
+        if not runs:
+            return None
+        busy = in_progress(runs)
+        answers: dict[Question, steps.Answer] = {}
+
+        async def ask(visited: tuple[Maintenance, MaintenanceHost]) -> None:
+            try:
+                answers[question(*visited)] = await self._ask(*visited)
+            except Refused as refused:
+                answers[question(*visited)] = refused.message
+            except grpc.aio.AioRpcError as error:
+                said = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
+                answers[question(*visited)] = said or "it does not answer"
+
+        await ask_each(busy, ask)
+        await commit_draft(context, lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers))
+        return BUSY_LOOK_S if busy else WAITING_LOOK_S
+
+    async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
+        context, step = self._context, step_of(host)
+        if step in (steps.HAND_OVER, steps.RECHECK) and host.node_id == context.identity.node_id:
+            await context.leadership.hand_over()
+        answer: steps.Answer = ""
+        if step in (steps.RECHECK, steps.VERIFY):
+            answer = await context.pass_on(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
+        elif step in (steps.ACTION, steps.REBOOT, steps.CHECK):
+            store = await context.current_store()  # a leader that was replaced may not know of an abort
+            request = self._program(run, host)
+            request.status_only = not may_start_program(store, run, host, consensus_of(context.member.status()))
+            answer = await context.pass_on(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)
+        return answer
+
+    def _program(self, run: Maintenance, host: MaintenanceHost) -> RunProgramRequest:
+        request = RunProgramRequest(
+            run_id=run.meta.id,
+            run_name=run.meta.name,
+            number=steps.program_number(host),
+            timeout_ms=steps.deadline_unix_ms(run, host) - clock.unix_ms(),
+        )
+        if step_of(host) == steps.REBOOT:
+            request.reboot = True
+        elif step_of(host) == steps.CHECK:
+            request.command = run.spec.check
+        elif run.spec.HasField("package"):
+            request.package.CopyFrom(run.spec.package)
+        elif run.spec.script_name:
+            request.script = opened_field(self._context.identity, run, "sealed_script")
+        else:
+            request.command = run.spec.command
+        return request
+
+    async def _open_window(self) -> float | None:
+        schedule = next_schedule(self._context.store)
+        if schedule is None:
+            return None
+        await commit_draft(self._context, lambda draft: plan_window(draft, self._copy_script))
+        return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_LOOK_S)
+
+    def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:
+        run.sealed_script = opened_field(self._context.identity, schedule, "sealed_script")
+        seal_fields(self._context.identity, run)

@@ -1,0 +1,158 @@
+"""What a drain for maintenance would do to the tasks of a host, and what stands in its way. Pure.
+
+Nothing depends on it for safety: the drain itself keeps to budgets, and stops no task that can move before its
+replacement is ready.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.leader.orchestration.services.drain import lasting_hindrances
+from daemon.operations.maintenance.safety import Obstacle
+from daemon.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
+from daemon.state.claims import outlives_host
+from daemon.state.cordons import cordons_of
+from daemon.state.images import image_of_digest, replaced_image, scopes_for
+from daemon.state.permissions import permissions_of
+from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, has_local_data, named_volumes, serving
+from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text, names_text
+
+
+class Fate(enum.Enum):
+    MOVES = enum.auto()  # its replacement is ready first
+    RESTARTS = enum.auto()  # it stops, and then starts elsewhere
+    WAITS = enum.auto()  # it stops until its host is back
+    STUCK = enum.auto()  # it could move, and fits nowhere
+
+
+@dataclass
+class Forecast:
+    moved_count: int = 0
+    interruptions: list[str] = field(default_factory=list)
+    obstacles: list[Obstacle] = field(default_factory=list)
+
+
+class Forecaster:
+    """For any number of hosts, each as if it were the only one."""
+
+    def __init__(self, store: Store, nodes: Mapping[str, objects.Node], now_unix_ms: int) -> None:
+        self._store = store
+        self._nodes = nodes
+        self._tasks = store.table(objects.Task)
+        self._scheduler = Scheduler(
+            nodes.values(), self._tasks, now_unix_ms, permissions_of(store), isolated_tenants(store)
+        )
+        self._standings = {
+            service.meta.id: standing_of(service, self._tasks.by("service", service.meta.id), nodes)
+            for service in store.table(objects.Service)
+        }
+
+    def of(self, node: objects.Node, allow_downtime: bool) -> Forecast:
+        found = Forecast()
+        fates: dict[str, tuple[Fate, str]] = {}
+        stopped: dict[str, list[objects.Task]] = {}  # by service
+        stays_cordoned = any(not each.temporary for each in cordons_of(node))
+        for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
+            fate, why = fates[task.meta.id] = self._fate(task, fates)
+            if fate is Fate.WAITS and stays_cordoned and not follows_hosts(spec_of(task)):
+                fate, why = Fate.STUCK, f"{why}, and an operator's cordon would keep it from starting again"
+            if fate is Fate.MOVES:
+                found.moved_count += 1
+            elif fate is Fate.STUCK and not allow_downtime:
+                words = f"{name_in_cluster(task)} cannot move: {why}; --allow-downtime stops it"
+                found.obstacles.append(Obstacle(words))
+            else:
+                stopped.setdefault(task.service_id, []).append(task)
+        self._scheduler.undo(0)
+        for service_id, tasks in stopped.items():
+            service = self._store.get(objects.Service, service_id)
+            if service is None or service.removing:
+                continue
+            if not allow_downtime and any(map(serving, tasks)) and (why := self._missing_member(service, node)):
+                found.obstacles.append(Obstacle(f"{why}; --allow-downtime accepts that"))
+            else:
+                self._interrupt(found, service, tasks, *fates[tasks[0].meta.id])
+        return found
+
+    def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
+        if not service.spec.HasField("stateful") or bounded(service.spec):
+            return ""
+        leaving = {key for key, each in self._nodes.items() if each.availability == objects.AVAILABILITY_DRAINING}
+        return missing_member(service, self._tasks.by("service", service.meta.id), node.meta.id, leaving)
+
+    def _interrupt(
+        self, found: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, why: str
+    ) -> None:
+        name, standing = name_in_cluster(service), self._standings[service.meta.id]
+        if is_job(service.spec):
+            found.interruptions.append(f"job {name} is stopped and starts again")
+            return
+        ready = len({task.slot for task in tasks if serving(task)})
+        lost = min(ready, 1) if fate is Fate.RESTARTS else ready
+        if lost and lost > standing.room:
+            never = lost > standing.wanted - standing.required
+            words = (
+                f"the disruption budget of {name} ({budget_text(service.spec.disruption_budget)}) "
+                f"{'can never' if never else 'cannot now'} be met: {lost} of {standing.available} ready tasks must stop"
+            )
+            if (tenant := isolated_tenant(self._store, service.meta.tenant)) is None:
+                found.obstacles.append(Obstacle(f"{words}, since {why}", never))
+            else:
+                found.interruptions.append(f"{words}; they are stopped after {duration_text(drain_wait_ms(tenant))}")
+            return
+        left = standing.available - lost
+        state = f"runs with {left} of {standing.wanted} tasks" if left > 0 else "is down"
+        until = "until its task has started elsewhere" if fate is Fate.RESTARTS else "until the host is back"
+        found.interruptions.append(f"{name} {state} {until}: {why}")
+
+    def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]]) -> tuple[Fate, str]:
+        if is_job(spec_of(task)):
+            return Fate.RESTARTS, ""
+        if follows_hosts(spec_of(task)):
+            return Fate.WAITS, "it has one task on each host"
+        if volumes := named_volumes(spec_of(task)):
+            stored = [volume_of(self._store, task.meta.tenant, task.app, spec_of(task), name) for name in volumes]
+            if all(each and outlives_host(each) for each in stored) and self._place(task)[0] is Fate.RESTARTS:
+                return Fate.RESTARTS, "its volumes move with it"
+            return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
+        if task.shares_with in known:
+            return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
+        if has_local_data(task):
+            return Fate.WAITS, "the host has its data (a writable bind mount or an anonymous volume)"
+        return self._place(task)
+
+    def _place(self, task: objects.Task) -> tuple[Fate, str]:
+        image = image_of_digest(self._store, scopes_for(self._store, task), task.image_digest)
+        if image is None:
+            return Fate.STUCK, replaced_image(spec_of(task).container.image)
+        candidate, hosts, asked = Candidate(task, image), self._scheduler.hosts, spec_of(task).resources
+        fits = self._scheduler.fits(candidate)
+        fits[hosts.index[task.node_id]] = False
+        rows = fits.nonzero()[0]
+        if len(rows):
+            loads = hosts.load(rows, asked.cpu_reserved_millis, asked.memory_reserved_bytes)
+            self._scheduler.promise(int(rows[loads.argmin()]), task)
+            return (Fate.RESTARTS, "it is stateful") if stops_first(spec_of(task)) else (Fate.MOVES, "")
+        refused = [(node, all_[0]) for node, all_ in self._scheduler.examine(candidate) if node.meta.id != task.node_id]
+        if not refused:
+            return Fate.STUCK, "there is no other host"
+        kind, count = Counter(each.kind for _, each in refused).most_common(1)[0]
+        node, refusal = next(pair for pair in refused if pair[1].kind == kind)
+        why = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
+        waits = any(each.hindrance in lasting_hindrances(task) for _, each in refused)
+        return Fate.WAITS if waits else Fate.STUCK, why
+
+
+def _owners_first(task: objects.Task) -> tuple[bool, str, str]:
+    return bool(task.shares_with), task.app, task.meta.name

@@ -1,0 +1,127 @@
+"""Which host's turn it is, over all maintenance runs. Pure.
+
+Hosts that are in maintenance together are in one zone, and at most one of them votes. There are no more of them than
+any of their runs allows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from daemon.operations.maintenance.runs import ONCE, OPEN, end_host, end_run, open_runs
+from daemon.operations.maintenance.safety import Consensus, host_obstacles
+from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, Visit, in_canary, program_number
+from daemon.state.disconnected import cut_off_hosts
+from daemon.state.draft import Draft
+from daemon.state.pending_reasons import ZONE_LABEL
+from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from raft.store import Store
+from spec.maintenance.runs import hosts_in, step_of
+from spec.words import duration_text, names_text
+
+Question = tuple[str, str, int]
+
+
+def question(run: Maintenance, host: MaintenanceHost) -> Question:
+    """An answer counts only for the step and the program that it was asked for."""
+    return run.meta.id, host.node_id, program_number(host)
+
+
+def in_progress(runs: Sequence[Maintenance]) -> list[tuple[Maintenance, MaintenanceHost]]:
+    return [(run, host) for run in runs for host in hosts_in(run, MaintenanceHost.STATE_RUNNING)]
+
+
+def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, consensus: Consensus) -> bool:
+    """Asked at the last moment: the leader that recorded the step may be the voter that has failed since."""
+    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
+        return False
+    others = _others(in_progress(open_runs(store)), host)
+    obstacles = host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others, cut_off_hosts(store))
+    return step_of(host) not in ONCE or not any(obstacles)
+
+
+def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
+    """Ids of the other hosts that may be away at any moment."""
+    return {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
+
+
+def plan_runs(draft: Draft, consensus: Consensus, answers: Mapping[Question, Answer]) -> None:
+    """Takes each host that is in progress one step further, and starts the next ones."""
+    runs = [draft.edit(run) for run in open_runs(draft.store)]
+    nodes = {node.meta.id: node for node in draft.store.table(objects.Node)}
+    for run in runs:
+        for host in hosts_in(run, *OPEN):
+            if host.node_id not in nodes:
+                end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "it was removed from the cluster")
+    busy = in_progress(runs)
+    for run, host in busy:
+        if step_of(host) == PREFLIGHT and (run.state == Maintenance.STATE_PAUSED or _window_closed(draft, run)):
+            end_host(draft, run, host, MaintenanceHost.STATE_WAITING)
+            continue
+        others = _others(busy, host)
+        Visit(draft, run, host, nodes, consensus, others, answers.get(question(run, host), "")).advance()
+    for run in runs:
+        if not hosts_in(run, *OPEN):
+            _finish(draft, run)
+        elif run.state == Maintenance.STATE_RUNNING:
+            run.message = _start_next(draft, run, in_progress(runs), nodes, consensus)
+
+
+def _window_closed(draft: Draft, run: Maintenance) -> bool:
+    return 0 < run.window_end_unix_ms <= draft.now_unix_ms
+
+
+def _at_once(run: Maintenance) -> int:
+    return 1 if in_canary(run) else run.spec.unavailable_max or 1
+
+
+def _start_next(
+    draft: Draft,
+    run: Maintenance,
+    busy: Sequence[tuple[Maintenance, MaintenanceHost]],
+    nodes: Mapping[str, objects.Node],
+    consensus: Consensus,
+) -> str:
+    """Starts a host if one may. Returns what the run waits for, where that is not a host of its own."""
+    waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
+    if not waiting:
+        return ""
+    if _window_closed(draft, run):
+        return "waits for the next window"
+    last_unix_ms = max((host.ended_unix_ms for host in hosts_in(run, MaintenanceHost.STATE_DONE)), default=0)
+    if run.spec.pause_between_ms and last_unix_ms and draft.now_unix_ms < last_unix_ms + run.spec.pause_between_ms:
+        return f"waits {duration_text(run.spec.pause_between_ms)} between hosts"
+    away = {host.node_id for _, host in busy}
+    zones = {nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in away}
+
+    def may_join(host: MaintenanceHost) -> bool:
+        if host.node_id in away or host.node_id == consensus.leader_id:
+            return False
+        if host.node_id in consensus.voters and not consensus.voters.isdisjoint(away):
+            return False
+        return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
+
+    # The forecast of the next host is to see the drains of those before it.
+    has_room = all(len(busy) < min(_at_once(run), _at_once(its)) and step_of(host) >= DRAIN for its, host in busy)
+    able = [host for host in waiting if not busy or may_join(host)] if has_room else []
+    if not able:
+        rivals = sorted({its.meta.name for its, _ in busy} - {run.meta.name})
+        return f"waits for {names_text(rivals, 'runs')}" if rivals else ""
+    cut_off = cut_off_hosts(draft.store)  # these last, and a retry first
+    host = min(able, key=lambda host: (host.node_id in cut_off, not host.steps, host.node_id == consensus.leader_id))
+    del host.steps[:]
+    host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)
+    host.state, host.ended_unix_ms = MaintenanceHost.STATE_RUNNING, 0
+    return ""
+
+
+def _finish(draft: Draft, run: Maintenance) -> None:
+    """Rebalances once: until now each drain has filled the host that came back before it."""
+    done, skipped = (len(hosts_in(run, state)) for state in (MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED))
+    end_run(draft, run, Maintenance.STATE_DONE, f"{done} done" + (f", {skipped} skipped" if skipped else ""))
+    if not run.spec.no_drain and any(step_of(host) >= DRAIN for host in run.hosts):
+        for cluster in draft.store.table(objects.Cluster):
+            state = draft.edit(cluster).rebalancing
+            state.asked, state.target, state.service_id, state.moves = True, "", "", 0

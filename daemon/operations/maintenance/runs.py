@@ -1,0 +1,154 @@
+"""Creating a maintenance run, and what operators can do to one. Pure."""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+from collections.abc import Iterable, Sequence
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
+from daemon.state.cordons import remove_cordon
+from daemon.state.draft import Draft
+from proto import maintenance_pb2 as maintenance
+from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSpec, SteerMaintenanceRequest
+from raft.store import Store
+from spec.maintenance.runs import HOSTS_MAX, action_text, has_ended, hosts_in, step_of, step_text
+
+OPEN_RUNS_MAX = 10
+ENDED_RUNS_KEPT_MAX = 30
+OPEN = (MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING, MaintenanceHost.STATE_FAILED)
+ONCE = (maintenance.MAINTENANCE_STEP_ACTION, maintenance.MAINTENANCE_STEP_REBOOT)
+_CONDITIONS = {maintenance.ONLY_IF_REBOOT_NEEDED: REBOOT_NEEDED, maintenance.ONLY_IF_SECURITY_UPDATES: SECURITY_UPDATES}
+_LABEL = re.compile(r"(?:node\.labels\.)?(.+?)\s*(==?|!=)\s*(.*)", re.DOTALL)
+
+
+def open_runs(store: Store) -> list[Maintenance]:
+    """Oldest first."""
+    return sorted((run for run in store.table(Maintenance) if not has_ended(run)), key=lambda run: run.number)
+
+
+def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
+    """By name; empty where none has the condition that is asked for. Raises Refused where `hosts` matches none."""
+    nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
+    if spec.hosts:
+        ids = {node.meta.id for selector in spec.hosts for node in _selected(nodes, selector)}
+        nodes = [node for node in nodes if node.meta.id in ids]
+    needed = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
+    if spec.reboot_if_needed and not action_text(spec):
+        needed.add(REBOOT_NEEDED)
+    nodes = [node for node in nodes if needed <= {each.kind for each in node.conditions}]
+    if len(nodes) > HOSTS_MAX:
+        raise Refused(f"a run takes at most {HOSTS_MAX} hosts; choose some with --hosts", Kind.EXHAUSTED)
+    return nodes
+
+
+def _selected(nodes: Sequence[objects.Node], selector: str) -> list[objects.Node]:
+    """Hosts with any of its names and all of its labels."""
+    found, named = list(nodes), set[str]()
+    for term in map(str.strip, selector.split(",")):
+        if label := _LABEL.fullmatch(term):
+            found = [node for node in found if (node.meta.labels.get(label[1]) == label[3]) == (label[2] != "!=")]
+        elif names := fnmatch.filter((node.meta.name for node in nodes), term):
+            named.update(names)
+        else:
+            raise Refused(f"there is no host {term!r}; `fairway node ls` lists them", Kind.NOT_FOUND)
+    found = [node for node in found if not named or node.meta.name in named]
+    if not found:
+        raise Refused(f"no host matches {selector!r}; `fairway node ls -o wide` shows the labels", Kind.NOT_FOUND)
+    return found
+
+
+def create_run(
+    draft: Draft, run_id: str, spec: MaintenanceSpec, nodes: Iterable[objects.Node], started_by: str
+) -> Maintenance:
+    """At most one in a draft. Raises Refused (EXHAUSTED)."""
+    if len(open_runs(draft.store)) >= OPEN_RUNS_MAX:
+        raise Refused(f"{OPEN_RUNS_MAX} runs are open; resume or abort some: fairway maintenance ls", Kind.EXHAUSTED)
+    runs = sorted(draft.store.table(Maintenance), key=lambda run: run.number)
+    for old in [run for run in runs if has_ended(run)][:-ENDED_RUNS_KEPT_MAX]:
+        draft.delete(old)
+    number = runs[-1].number + 1 if runs else 1
+    return draft.create(
+        Maintenance(
+            meta=objects.Meta(id=run_id, name=f"run-{number}", tenant="default", format=1),
+            number=number,
+            spec=spec,
+            hosts=[MaintenanceHost(node_id=node.meta.id, name=node.meta.name) for node in nodes],
+            started_by=started_by,
+        )
+    )
+
+
+def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:
+    """Removes the run's own cordon."""
+    node = draft.get(objects.Node, host.node_id)
+    if node is not None and any(each.holder == run.meta.id for each in node.cordons):
+        remove_cordon(draft.edit(node), run.meta.id)
+
+
+def end_host(
+    draft: Draft, run: Maintenance, host: MaintenanceHost, state: MaintenanceHost.State.ValueType, why: str = ""
+) -> None:
+    """Ends its attempt and its cordon in the same transaction."""
+    release(draft, run, host)
+    host.state, host.message, host.ended_unix_ms, host.blocked_since_unix_ms = state, why, draft.now_unix_ms, 0
+    if state != MaintenanceHost.STATE_FAILED:  # else its next attempt waits for them
+        del host.slots[:]
+
+
+def abort(draft: Draft, run: Maintenance, why: str) -> None:
+    for host in hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING):
+        goes_on = host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in ONCE
+        more = f"; its {step_text(step_of(host))} is not stopped" if goes_on else ""
+        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"the run was aborted{more}")
+    end_run(draft, run, Maintenance.STATE_ABORTED, why)
+
+
+def end_run(draft: Draft, run: Maintenance, state: Maintenance.State.ValueType, message: str) -> None:
+    run.state, run.message, run.ended_unix_ms, run.sealed_script = state, message, draft.now_unix_ms, b""
+
+
+def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Maintenance:
+    """The run as it will be. Raises Refused."""
+    stored = draft.store.get(Maintenance, request.run) or draft.store.table(Maintenance).unique("name", request.run)
+    if stored is None:
+        raise Refused(f"there is no run {request.run!r}; `fairway maintenance ls` lists them", Kind.NOT_FOUND)
+    if has_ended(stored):
+        raise Refused(f"{stored.meta.name} has ended", Kind.NOT_POSSIBLE)
+    run = draft.edit(stored)
+    match request.verb:
+        case SteerMaintenanceRequest.VERB_PAUSE:
+            if run.state != Maintenance.STATE_PAUSED:
+                run.state, run.message = Maintenance.STATE_PAUSED, f"paused by {actor}"
+            run.paused_by_operator = True
+        case SteerMaintenanceRequest.VERB_RESUME:
+            for host in hosts_in(run, MaintenanceHost.STATE_FAILED):
+                host.state, host.message = MaintenanceHost.STATE_WAITING, ""
+            run.state, run.message, run.paused_by_operator = Maintenance.STATE_RUNNING, "", False
+        case SteerMaintenanceRequest.VERB_SKIP:
+            _skip(draft, run, request.host, actor)
+        case SteerMaintenanceRequest.VERB_ABORT:
+            abort(draft, run, f"aborted by {actor}")
+        case _:
+            raise Refused("a run can be paused, resumed or aborted, or skip a host")
+    return run
+
+
+def _skip(draft: Draft, run: Maintenance, name: str, actor: str) -> None:
+    host = next((host for host in hosts_in(run, *OPEN) if name in (host.name, host.node_id)), None)
+    if host is None:
+        raise Refused(f"{run.meta.name} has nothing left to do on {name!r}", Kind.NOT_FOUND)
+    node = draft.get(objects.Node, host.node_id)
+    looks_well = node is not None and node.state == objects.NODE_STATE_READY
+    if host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in ONCE and looks_well:
+        raise Refused(
+            f"the {step_text(step_of(host))} of {host.name} is in progress, so no other host can be spared; wait for "
+            "its end, or abort the run",
+            Kind.NOT_POSSIBLE,
+        )
+    after = f" after: {host.message}" if host.state == MaintenanceHost.STATE_FAILED else ""
+    end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"skipped by {actor}{after}")
+    if not run.paused_by_operator and not hosts_in(run, MaintenanceHost.STATE_FAILED):
+        run.state, run.message = Maintenance.STATE_RUNNING, ""

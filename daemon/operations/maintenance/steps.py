@@ -1,0 +1,311 @@
+"""One host's way through the steps of a maintenance run. Pure.
+
+A step is committed before anything is done for it, and its end is committed with the start of the next one. Any leader
+can go on from there: draining is the orchestrator's work, and a host starts each program only once however often it is
+asked (programs.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from daemon.node.host.conditions import BARRING, barring
+from daemon.operations.maintenance.runs import ONCE, end_host, release
+from daemon.operations.maintenance.safety import Consensus, Obstacle, host_obstacles
+from daemon.state.budget import refusal
+from daemon.state.cordons import set_cordon
+from daemon.state.disconnected import cut_off_hosts
+from daemon.state.draft import Draft
+from daemon.state.images import on_its_way
+from daemon.state.services import is_job, slots_of
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
+from daemon.state.tenants import isolated_tenant, name_in_cluster
+from proto import maintenance_pb2 as maintenance
+from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply
+from spec.maintenance.runs import DEADLINE_MS, action_text, hosts_in, may_reboot, step_of, step_text
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text, in_tenant
+
+Step: TypeAlias = maintenance.MaintenanceStep.ValueType
+PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT
+CORDON = maintenance.MAINTENANCE_STEP_CORDON
+DRAIN = maintenance.MAINTENANCE_STEP_DRAIN
+HAND_OVER = maintenance.MAINTENANCE_STEP_HAND_OVER
+ACTION = maintenance.MAINTENANCE_STEP_ACTION
+RECHECK = maintenance.MAINTENANCE_STEP_RECHECK
+REBOOT = maintenance.MAINTENANCE_STEP_REBOOT
+VERIFY = maintenance.MAINTENANCE_STEP_VERIFY
+CHECK = maintenance.MAINTENANCE_STEP_CHECK
+UNCORDON = maintenance.MAINTENANCE_STEP_UNCORDON
+
+BLOCKED_MS_MAX = 60_000  # an obstacle may pass by itself
+VERIFY_MS_MAX = 300_000
+STOP_MS_MAX = 45_000  # from the deadline until a host has stopped its program
+IMAGE_WAIT_MS_MAX = 30_000  # a host with a full disk fetches an image only when it has a task for it
+MESSAGE_CHARACTERS_MAX = 600
+
+Answer = ProgramStatus | VerifyHostReply | str  # a text: why the host gave none
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """Of a step that has not succeeded: it waits, or has `failed`."""
+
+    words: str = ""
+    failed: bool = False
+
+
+def deadline_unix_ms(run: Maintenance, host: MaintenanceHost) -> int:
+    """Counts from its cordon: before that it may be waiting for other hosts."""
+    return host.steps[0].ended_unix_ms + (run.spec.deadline_ms or DEADLINE_MS)
+
+
+def program_number(host: MaintenanceHost) -> int:
+    """Of the program of its step. It stays the same, also in a later attempt, until that program's end is recorded."""
+    return host.programs_ended * 1_000 + step_of(host)
+
+
+def in_canary(run: Maintenance) -> bool:
+    return len(hosts_in(run, MaintenanceHost.STATE_DONE)) < (run.spec.canary if run.spec.HasField("canary") else 1)
+
+
+@dataclass
+class Visit:
+    """A host that is in progress; `run` and `host` are changed in place. `others`: ids of the other hosts that are
+    past their preflight. `answer`: the host's, to what this step asks."""
+
+    draft: Draft
+    run: Maintenance
+    host: MaintenanceHost
+    nodes: Mapping[str, objects.Node]
+    consensus: Consensus
+    others: Collection[str]
+    answer: Answer
+
+    @property
+    def node(self) -> objects.Node:
+        return self.nodes[self.host.node_id]
+
+    def advance(self) -> None:
+        """At most one step further."""
+        step, now = step_of(self.host), self.draft.now_unix_ms
+        outcome = _STEPS[step](self)
+        runs = isinstance(self.answer, ProgramStatus) and self.answer.state == ProgramStatus.STATE_RUNNING
+        runs = runs or (step in (ACTION, CHECK) and isinstance(self.answer, str))  # its daemon may be restarting
+        if outcome is None:
+            self._next()
+        elif outcome.failed:
+            self._fail(outcome.words)
+        elif step != PREFLIGHT and now >= deadline_unix_ms(self.run, self.host) + (STOP_MS_MAX if runs else 0):
+            words = f"the deadline of {duration_text(self.run.spec.deadline_ms or DEADLINE_MS)} has passed"
+            self._fail(f"{words}: {outcome.words}" if outcome.words else words)
+        else:
+            self.host.message = outcome.words[:MESSAGE_CHARACTERS_MAX]
+
+    def _next(self) -> None:
+        host, now = self.host, self.draft.now_unix_ms
+        ended = step_of(host)
+        host.steps[-1].ended_unix_ms, host.message, host.blocked_since_unix_ms = now, "", 0
+        if ended in ONCE:
+            host.completed.append(ended)
+        step = next((step for step in _STEPS if step > ended and self._needs(step)), None)
+        if step is None:
+            end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE)
+            return
+        host.steps.add(step=step, started_unix_ms=now)
+        if step == CORDON:
+            self._hold(objects.AVAILABILITY_CORDONED)
+        elif step == DRAIN:
+            self._hold(objects.AVAILABILITY_DRAINING)
+            slots = {
+                (task.service_id, task.slot) for task in self._tasks() if serving(task) and not is_job(spec_of(task))
+            }
+            for service_id, slot in sorted(slots - {(each.service_id, each.slot) for each in host.slots}):
+                host.slots.add(service_id=service_id, slot=slot)
+        elif step == UNCORDON:
+            release(self.draft, self.run, host)
+
+    def _needs(self, step: Step) -> bool:
+        spec, completed = self.run.spec, self.host.completed
+        acts = bool(action_text(spec)) and ACTION not in completed
+        reboots = may_reboot(spec) and REBOOT not in completed
+        return {
+            DRAIN: (acts or reboots) and not spec.no_drain,
+            HAND_OVER: acts or reboots,
+            ACTION: acts,
+            RECHECK: reboots,
+            REBOOT: reboots,
+            CHECK: bool(spec.check),
+        }.get(step, True)
+
+    def _hold(self, availability: objects.Availability.ValueType) -> None:
+        cordon = objects.Cordon(
+            holder=self.run.meta.id,
+            owner=f"maintenance {self.run.meta.name}",
+            reason=f"started by {self.run.started_by}",
+            availability=availability,
+            since_unix_ms=self.host.steps[0].ended_unix_ms,
+            temporary=True,
+            allow_downtime=self.run.spec.allow_downtime,
+        )
+        set_cordon(self.draft.edit(self.node), cordon)
+
+    def _fail(self, words: str) -> None:
+        run, host = self.run, self.host
+        why = f"{step_text(step_of(host))}: {words}"[:MESSAGE_CHARACTERS_MAX]
+        if run.spec.on_blocked == maintenance.ON_BLOCKED_SKIP and not (step_of(host) >= ACTION and in_canary(run)):
+            end_host(self.draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
+            host.failure = True
+        else:
+            end_host(self.draft, run, host, MaintenanceHost.STATE_FAILED, why)
+            run.state, run.message = Maintenance.STATE_PAUSED, f"{host.name}: {why}"
+
+    def _tasks(self) -> list[objects.Task]:
+        tasks = self.draft.store.table(objects.Task).by("node", self.host.node_id)
+        return sorted((task for task in tasks if not gone(task)), key=lambda task: (task.app, task.meta.name))
+
+    def _in_step_ms(self) -> int:
+        return self.draft.now_unix_ms - self.host.steps[-1].started_unix_ms
+
+    def _host_obstacles(self) -> list[Obstacle]:
+        cut_off = cut_off_hosts(self.draft.store)
+        return list(host_obstacles(self.node, self.run.spec, self.nodes, self.consensus, self.others, cut_off))
+
+    def _blocked(self, obstacles: Iterable[Obstacle]) -> Outcome | None:
+        host, now = self.host, self.draft.now_unix_ms
+        worst = max(obstacles, key=lambda each: each.lasting, default=None)
+        if worst is None or (self.others and step_of(host) == PREFLIGHT):  # their return may remove it
+            host.blocked_since_unix_ms = 0
+            return Outcome(worst.words) if worst is not None else None
+        host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
+        late = now - host.blocked_since_unix_ms >= min(BLOCKED_MS_MAX, self.run.spec.deadline_ms or DEADLINE_MS)
+        return Outcome(worst.words, failed=worst.lasting or late)
+
+    # ---- the steps: each gives None when it has succeeded ------------------------------------------
+
+    def preflight(self) -> Outcome | None:
+        obstacles = self._host_obstacles()
+        if not obstacles and self._needs(DRAIN):
+            from daemon.operations.maintenance.forecast import Forecaster  # loads NumPy, which only leaders need
+
+            forecaster = Forecaster(self.draft.store, self.nodes, self.draft.now_unix_ms)
+            obstacles = forecaster.of(self.node, self.run.spec.allow_downtime).obstacles
+        return self._blocked(obstacles)
+
+    def cordon(self) -> Outcome | None:
+        if not self._needs(DRAIN) or self._in_step_ms() >= IMAGE_WAIT_MS_MAX:
+            return None
+        takers = [node for node in self.nodes.values() if node.availability == objects.AVAILABILITY_ACTIVE]
+        for service_id in dict.fromkeys(task.service_id for task in self._tasks() if alive(task)):
+            service = self.draft.get(objects.Service, service_id)
+            for node in takers:
+                alike = node.description.architecture == self.node.description.architecture
+                if service is not None and alike and on_its_way(self.draft.store, service, node.meta.id):
+                    return Outcome(f"{node.meta.name} is fetching {service.spec.container.image}")
+        return None
+
+    def drain(self) -> Outcome | None:
+        if blocked := self._blocked(self._host_obstacles()):
+            return blocked
+        left = self._tasks()
+        for task in filter(alive, left):
+            service, tasks = self.draft.get(objects.Service, task.service_id), self.draft.tasks_of(task.service_id)
+            successors = [each for each in tasks if each.slot == task.slot and alive(each) and each != task]
+            why = next((each.status.message for each in successors if not each.node_id), "")
+            if not successors and service is not None:
+                why = refusal(service, tasks, self.nodes, task)
+            if why:
+                return Outcome(f"{name_in_cluster(task)} stays for now: {why}")
+        if not left:
+            held = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
+            return Outcome("its volumes are moving") if any(each.HasField("move") for each in held) else None
+        return Outcome("replacements are starting" if any(map(alive, left)) else "its tasks are stopping")
+
+    def hand_over(self) -> Outcome | None:
+        obstacles = self._host_obstacles()
+        if self.consensus.leader_id == self.host.node_id and len(self.consensus.voters) > 1:
+            obstacles.append(Obstacle("it still leads the cluster"))
+        return self._blocked(obstacles)
+
+    def program(self) -> Outcome | None:
+        status = self.answer
+        if not isinstance(status, ProgramStatus):
+            return Outcome(str(status))
+        if status.state == ProgramStatus.STATE_NOT_STARTED:
+            return self._blocked(self._host_obstacles()) or Outcome()
+        if status.state == ProgramStatus.STATE_RUNNING:
+            return Outcome()
+        self.host.programs_ended += 1
+        if status.state == ProgramStatus.STATE_INTERRUPTED:
+            cause = "the host restarted" if status.rebooted else "it was killed"
+            return Outcome(f"{cause} while it ran, so its result is unknown", failed=True)
+        if status.state == ProgramStatus.STATE_TIMED_OUT:
+            return Outcome("it was stopped at the deadline", failed=True)
+        if status.exit_code < 0:
+            return Outcome(f"it was ended by signal {-status.exit_code}", failed=True)
+        return Outcome(f"it exited with status {status.exit_code}", failed=True) if status.exit_code else None
+
+    def recheck(self) -> Outcome | None:
+        if blocked := self.hand_over():
+            return blocked
+        if not isinstance(self.answer, VerifyHostReply):
+            return Outcome(str(self.answer))
+        if self.run.spec.reboot_if_needed and not self.answer.reboot_needed:
+            self.host.completed.append(REBOOT)
+        return None
+
+    def reboot(self) -> Outcome | None:
+        status = self.answer
+        if isinstance(status, ProgramStatus):
+            if status.rebooted:
+                self.host.programs_ended += 1
+                return None
+            if status.state == ProgramStatus.STATE_NOT_STARTED or status.exit_code > 0:  # a shutdown sends signals
+                return self.program()
+            return Outcome("it has not gone down yet")
+        return Outcome(str(status) if self.node.state == objects.NODE_STATE_READY else "waiting for it to come back")
+
+    def verify(self) -> Outcome | None:
+        node, consensus = self.node, self.consensus
+        problems = list(self.answer.problems) if isinstance(self.answer, VerifyHostReply) else [str(self.answer)]
+        if node.state != objects.NODE_STATE_READY or node.description.missing_features:
+            problems.append(f"it is not ready: {node.state_message}")
+        if node.meta.id in consensus.voters - consensus.healthy:
+            problems.append("it has not caught up with the other voters")
+        problems += [f"it has {BARRING[kind][0]}" for kind in barring(node)]
+        return Outcome(problems[0], failed=self._in_step_ms() >= VERIFY_MS_MAX) if problems else None
+
+    def uncordon(self) -> Outcome | None:
+        if self.node.availability != objects.AVAILABILITY_ACTIVE:  # somebody else's cordon
+            return None
+        for each in self.host.slots:
+            service, tasks = self.draft.get(objects.Service, each.service_id), self.draft.tasks_of(each.service_id)
+            if service is None or service.removing or each.slot not in slots_of(service, self.nodes, tasks):
+                continue
+            tenant = isolated_tenant(self.draft.store, service.meta.tenant)
+            if tenant is not None and self._in_step_ms() >= drain_wait_ms(tenant):
+                continue
+            there = [task for task in tasks if task.slot == each.slot and wanted(task)]
+            if not any(settled(task, self.draft.now_unix_ms) or done_well(task) for task in there):
+                why = next((f": {task.status.message}" for task in there if task.status.message), "")
+                name = in_tenant(f"{service.app}/{service.meta.name}.{each.slot}", service.meta.tenant)
+                return Outcome(f"{name} is not ready yet{why}")
+        return None
+
+
+_STEPS: dict[Step, Callable[[Visit], Outcome | None]] = {
+    PREFLIGHT: Visit.preflight,
+    CORDON: Visit.cordon,
+    DRAIN: Visit.drain,
+    HAND_OVER: Visit.hand_over,
+    ACTION: Visit.program,
+    RECHECK: Visit.recheck,
+    REBOOT: Visit.reboot,
+    VERIFY: Visit.verify,
+    CHECK: Visit.program,
+    UNCORDON: Visit.uncordon,
+}

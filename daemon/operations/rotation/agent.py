@@ -1,0 +1,168 @@
+"""A host's part of a rotation: its CAs, its certificate and its cluster key follow what the cluster says."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+
+import trio
+
+from daemon.node.host.view import HostView
+from daemon.node.identity.certificates import has_metrics_name, load_certificate
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.key_wrapping import unwrap
+from daemon.node.identity.renewal import Renewal
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.trust import Trust
+from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
+from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest, Rotation
+from raft.features import ACCESS_LEVEL, MONITORING_LEVEL
+from raft.store import Store
+
+logger = logging.getLogger(__name__)
+
+RETRY_S_MIN, RETRY_S_MAX = 0.25, 10.0
+DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
+
+
+class Follower:
+    """`reconnect` dials the other Raft members again. `mesh_follows`: whether the proxy uses a cluster's CAs."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        view: HostView,
+        trust: Trust,
+        peers: Peers,
+        renewal: Renewal,
+        reconnect: Callable[[], None],
+        mesh_follows: Callable[[objects.Cluster], bool],
+    ) -> None:
+        self._identity, self.view, self._trust, self._peers = identity, view, trust, peers
+        self._renewal, self._reconnect, self._mesh_follows = renewal, reconnect, mesh_follows
+        self._wake = trio.Event()
+        self._seen_version = -1
+        self._saved_ca_pem, self._saved_key = identity.ca_pem, identity.cluster_key
+        self._drained_s = math.inf  # when the connections of a dropped CA are closed
+        self._key_step: tuple[int, int] | None = None  # for which the key is saved
+        self._problem = self._key_problem = ""
+
+    def changed(self) -> None:
+        """Called when the view has changed."""
+        if self._version() != self._seen_version:
+            self._wake.set()
+
+    async def check_rotation(self, request: CheckRotationRequest, _caller: Caller) -> CheckRotationReply:
+        return CheckRotationReply(pending=self._pending(request))
+
+    async def follow_cas(self) -> None:
+        retry_s = RETRY_S_MIN
+        while True:
+            self._wake = trio.Event()
+            if trio.current_time() >= self._drained_s:
+                self._drained_s = math.inf
+                await self._peers.close_retired()
+            if self._problem or self._version() != self._seen_version:
+                self._seen_version = self._version()
+                before = self._problem
+                self._problem = await self._follow()
+                if self._problem not in ("", before):
+                    logger.warning("this host %s", self._problem)
+                retry_s = min(2 * retry_s, RETRY_S_MAX) if before else RETRY_S_MIN
+            with trio.move_on_at(min(self._drained_s, trio.current_time() + retry_s if self._problem else math.inf)):
+                await self._wake.wait()
+
+    async def follow_key(self, store: Store) -> None:
+        """By the voter's own store, which may be older than its view: the key must open that."""
+        followed = b""
+        while True:
+            self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
+            revision, node = store.revision, store.get(objects.Node, self._identity.node_id)
+            if node is not None and node.wrapped_cluster_key not in (b"", followed):
+                try:
+                    self._use_key(unwrap(node, self._identity.key))
+                except OSError as error:
+                    self._key_step, self._key_problem = None, f"cannot save the cluster key: {error.strerror}"
+                    with trio.move_on_after(RETRY_S_MAX):
+                        await store.changed(revision)
+                    continue
+                followed, self._key_problem = node.wrapped_cluster_key, ""
+            await store.changed(revision)
+
+    def trust(self, ca_pem: bytes, drain_s: float) -> None:
+        """Makes these the host's CAs, and ends what was connected under others. Raises OSError, ValueError."""
+        identity, before = self._identity, self._identity.authorities
+        if ca_pem == identity.ca_pem == self._saved_ca_pem:
+            return
+        self._problem = ""  # or a retry would follow the view from before catching up
+        try:
+            identity.trust(ca_pem)
+            self._saved_ca_pem = ca_pem
+        finally:
+            if identity.authorities != before:
+                self._peers.renew()
+            if any(each not in identity.authorities for each in before):
+                logger.info("this host no longer trusts the old CA")
+                self._trust.end_untrusted(drain_s)
+                self._reconnect()
+                self._drained_s = trio.current_time() + drain_s
+                self._wake.set()
+
+    def _version(self) -> int:
+        return self.view.version("cluster") + self.view.version("node")
+
+    def _use_key(self, cluster_key: bytes) -> None:
+        if cluster_key != self._saved_key or cluster_key != self._identity.cluster_key:
+            self._identity.use_cluster_key(cluster_key)
+            self._saved_key = cluster_key
+
+    async def _follow(self) -> str:
+        """Returns what went wrong."""
+        cluster = self.view.cluster
+        # A view that was read from disk may be older than the identity.
+        if cluster is None or not self.view.complete:
+            return ""
+        try:
+            self.trust(bundle_of(cluster), DRAIN_S)
+        except OSError as error:
+            return f"cannot save the cluster's CAs: {error.strerror}"
+        if self._has_old_certificate(cluster) or self._is_incomplete(cluster):
+            failure = await self._renewal.renew()
+            if self._has_old_certificate(cluster) or (failure is not None and self._is_incomplete(cluster)):
+                return f"cannot renew the certificate: {failure or 'the leader signed with another CA'}"
+        return ""
+
+    def _has_old_certificate(self, cluster: objects.Cluster) -> bool:
+        return self._identity.issuer_of(self._identity.certificate) != load_certificate(cluster.ca_certificate_pem)
+
+    def _is_incomplete(self, cluster: objects.Cluster) -> bool:
+        """Whether a renewal would add what an older build left out."""
+        lacks_name = cluster.feature_level >= MONITORING_LEVEL and not has_metrics_name(self._identity.certificate)
+        return lacks_name or self._is_key_unknown(cluster)
+
+    def _is_key_unknown(self, cluster: objects.Cluster) -> bool:
+        """Older builds stored only the hash of a voter's public key; a renewal stores the key."""
+        node = self.view.node(self._identity.node_id)
+        lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
+        return lacks and cluster.feature_level >= ACCESS_LEVEL
+
+    def _pending(self, asked: CheckRotationRequest) -> str:
+        cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
+        if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
+            return "not in this phase yet"
+        if self._saved_ca_pem != bundle_of(cluster):
+            return self._problem or "saving the CAs"
+        if self._has_old_certificate(cluster):
+            return self._problem or "renewing the certificate"
+        if node.voter and cluster.rotation.key and self._key_step != _step(asked):
+            return self._key_problem or "saving the cluster key"
+        if not self._mesh_follows(cluster):
+            return "updating the certificates of the mesh"
+        return "letting calls under the old CA finish" if self._drained_s < math.inf else ""
+
+
+def _step(of: Rotation | CheckRotationRequest) -> tuple[int, int]:
+    return of.number, of.phase

@@ -1,0 +1,107 @@
+"""A host that missed a rotation of the CA is refused by all others. It learns the new CA at a voter's join port, and
+gets a certificate there by proving its own key."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+
+import trio
+
+from daemon.node.errors import Refused
+from daemon.node.identity.identity import Identity, KnownNode
+from daemon.node.identity.keys import certificate_request_pem
+from daemon.node.join_port.client import ask
+from daemon.node.rpc.errors import is_removal
+from daemon.node.rpc.peers import Peers
+from daemon.operations.join.client import known_node
+from daemon.operations.rotation.agent import Follower
+from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint, fingerprints
+from proto.host_pb2 import JoinGreeting, JoinRequest
+from proto.objects_pb2 import NODE_ROLE_VOTER
+from proto.process import beat, clock
+from proto.process.sockets import Sockets
+
+logger = logging.getLogger(__name__)
+
+WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
+LOOK_S = 10.0  # with one
+ASK_S_MAX = 5.0
+ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
+
+
+class CatchingUp:
+    """`usual_port`: of voters whose join port an earlier version did not note."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        follower: Follower,
+        peers: Peers,
+        sockets: Sockets,
+        usual_port: int,
+        connected: Callable[[], bool],
+        removed: Callable[[], None],
+    ) -> None:
+        self._identity, self._follower, self._peers = identity, follower, peers
+        self._sockets, self._usual_port = sockets, usual_port
+        self._connected, self._removed = connected, removed
+
+    async def run(self) -> None:
+        """gRPC does not tell why a handshake failed, so any lasting lack of a session is a reason to ask."""
+        wait_s = WAIT_S_MIN
+        while True:
+            await trio.sleep(wait_s)
+            if self._connected():
+                while self._connected():
+                    await beat.sleep(LOOK_S)
+                wait_s = WAIT_S_MIN
+                continue
+            wait_s = min(2 * wait_s, WAIT_S_MAX)
+            async with trio.open_nursery() as nursery:
+                for node in self._voters():
+                    nursery.start_soon(self._ask, node, nursery.cancel_scope)
+
+    def _voters(self) -> list[KnownNode]:
+        viewed = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
+        found = {node.node_id: node for node in (*self._identity.membership.nodes, *viewed)}
+        found.pop(self._identity.node_id, None)
+        shuffled = random.sample(list(found.values()), len(found))
+        voting = {node.meta.id for node in self._follower.view.nodes if node.voter}  # the others may be behind too
+        return sorted(shuffled, key=lambda node: node.node_id not in voting)[:ASKED_AT_ONCE_MAX]
+
+    async def _ask(self, node: KnownNode, others: trio.CancelScope) -> None:
+        identity = self._identity
+        pem = certificate_request_pem(identity.key)
+        request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
+        address = self._peers.address_of(node.node_id, node.address)
+        place, known = (address, node.join_port or self._usual_port), fingerprints(identity.ca_pem)
+        try:
+            with trio.fail_after(ASK_S_MAX):
+                reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)
+            if reply.certificate_pem and not others.cancel_called:
+                # No time to finish for calls that began here under the old CA: they could be passed on now.
+                self._follower.trust(bundle_of(greeting), 0)
+                identity.renew(reply.certificate_pem, clock.unix_ms())
+                self._peers.renew()
+                logger.warning("the cluster's CA was replaced while this host was away; it has a new certificate")
+                others.cancel()
+        except Refused as refused:
+            if is_removal(refused):
+                self._removed()
+            logger.debug("%s gave no new certificate: %s", node.name, refused.message)
+        except trio.TooSlowError:
+            logger.debug("the join port of %s does not answer", node.name)
+        except (ValueError, OSError) as error:
+            logger.warning("the new certificate from %s cannot be used: %s", node.name, error)
+
+    def _is_behind(self, greeting: JoinGreeting) -> bool:
+        """False also where the voter is the one that is behind."""
+        identity = self._identity
+        listed, trusted = all_fingerprints(greeting), fingerprints(bundle_of(greeting))
+        if ca_fingerprint(identity.ca_certificate) not in listed[: listed.index(trusted[-1]) + 1]:
+            return False
+        issuer = identity.issuer_of(identity.certificate)
+        knows_newest = trusted[-1] == ca_fingerprint(identity.ca_certificate)
+        return not knows_newest or issuer is None or ca_fingerprint(issuer) not in trusted

@@ -1,0 +1,106 @@
+"""The leader's part of a rotation: it asks each host how far it is, and begins the next phase when all are ready."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import grpc
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import CLOSE_LOOK_S, Loop, changes_to
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.rpc.relay import host_method, relay
+from daemon.operations.rotation.plan import is_running, plan_next_phase
+from proto import objects_pb2 as objects
+from proto.rotation_pb2 import CheckRotationRequest, Rotation
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.words import names_text
+
+logger = logging.getLogger(__name__)
+
+# After the last host is ready: proxies read their keys every two seconds, and calls that began earlier can end.
+SETTLE_S = 3.0
+ASK_S_MAX = 2.0
+ASKED_AT_ONCE_MAX = 32
+NAMES_MAX = 10  # for each reason to wait
+
+
+def is_absent(node: objects.Node, rotation: Rotation) -> bool:
+    """Such a host is not waited for; it catches up by itself (catch_up.py)."""
+    return node.state == objects.NODE_STATE_DOWN or node.meta.id in rotation.skipped_node_ids
+
+
+class RotationDriver:
+    """Its state is in memory only: a new leader asks all hosts again."""
+
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._step = CheckRotationRequest()
+        self._pending: dict[str, str] = {}  # by node id, as last answered; empty for a host that is ready
+        self._settled_s: float | None = None
+        self._problem = ""
+
+    def loop(self) -> Loop:
+        return Loop("rotation", 30, self._work, wakes=changes_to("clusters"))
+
+    def waiting_for(self) -> list[str]:
+        rotation = cluster_of(self._voter.store).rotation
+        if not is_running(rotation) or _step_of(rotation) != self._step:
+            return []
+        hosts: dict[str, list[str]] = {}
+        for node in self._awaited(rotation):
+            if pending := self._pending.get(node.meta.id):
+                hosts.setdefault(pending, []).append(node.meta.name)
+        lines = (f"{names_text(sorted(names), 'hosts', NAMES_MAX)}: {pending}" for pending, names in hosts.items())
+        return [*filter(None, [self._problem]), *sorted(lines)]
+
+    async def _work(self) -> float | None:
+        rotation = cluster_of(self._voter.store).rotation
+        if not is_running(rotation):
+            return None
+        if _step_of(rotation) != self._step:
+            logger.info("rotation %d: %s", rotation.number, Rotation.Phase.Name(rotation.phase))
+            self._step, self._pending, self._settled_s, self._problem = _step_of(rotation), {}, None, ""
+        limiter = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
+        async with trio.open_nursery() as nursery:
+            for node in self._awaited(rotation):
+                nursery.start_soon(self._ask, node, limiter)
+        if self._awaited(rotation):
+            self._settled_s = None
+            return CLOSE_LOOK_S
+        if self._settled_s is None:
+            self._settled_s = trio.current_time() + (SETTLE_S if rotation.phase != Rotation.PHASE_DROP else 0)
+        if (left_s := self._settled_s - trio.current_time()) > 0:
+            return left_s
+        try:
+            await self._voter.leading().writer.commit(self._plan, "leader")
+        except Refused as refused:
+            self._problem = refused.message if refused.kind is not Kind.UNAVAILABLE else ""
+            raise
+        return 0
+
+    def _plan(self, store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
+        if _step_of(cluster_of(store).rotation) != self._step:
+            return TransactionBuilder(), None
+        return plan_next_phase(store, self._voter.identity, now_unix_ms, new_id), None
+
+    def _awaited(self, rotation: Rotation) -> list[objects.Node]:
+        nodes = self._voter.store.table(objects.Node)
+        return [node for node in nodes if not is_absent(node, rotation) and self._pending.get(node.meta.id) != ""]
+
+    async def _ask(self, node: objects.Node, limiter: trio.CapacityLimiter) -> None:
+        async with limiter:
+            channel = self._voter.peers.channel(node.meta.id, node.address, node.api_port)
+            try:
+                pending = (await relay(channel, host_method("CheckRotation"), self._step, timeout=ASK_S_MAX)).pending
+            except (grpc.aio.AioRpcError, Refused):
+                pending = "no answer"
+        self._pending[node.meta.id] = pending
+
+
+def _step_of(rotation: Rotation) -> CheckRotationRequest:
+    return CheckRotationRequest(number=rotation.number, phase=rotation.phase)

@@ -1,0 +1,215 @@
+"""The transactions that begin a rotation and take it from phase to phase."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+
+from daemon.access.level import require_access_level
+from daemon.access.revocations import revocation_key
+from daemon.network.ingress.certificates.route_ca import replace_route_ca
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import ca_context, cluster_of, open_authority, open_newest_authority, sealed_ca_key
+from daemon.node.identity.certificates import CertificateAuthority
+from daemon.node.identity.client_renewal import plan_admin
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.key_wrapping import cluster_key_for, wrap
+from daemon.node.identity.keys import PublicKey, public_key_sha256, requested_key
+from daemon.node.identity.sealing import keys_in, new_key, seal
+from daemon.operations.rotation.resealing import plan_resealing
+from daemon.state.lookup import find_node
+from daemon.state.route_ca import route_authority
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from proto.contexts_pb2 import RecordAdminRequest
+from proto.formats.authorities import AUTHORITIES_MAX, authorities_of, bundle_of, endorse
+from proto.http_pb2 import Certificate
+from proto.rotation_pb2 import Authority, Rotation, StartRotationReply, StartRotationRequest
+from raft.features import ACCESS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.http.routes import CLUSTER_ISSUER
+
+REQUEST_ID_CHARACTERS_MAX = 64
+
+
+def is_running(rotation: Rotation) -> bool:
+    return rotation.phase not in (Rotation.PHASE_UNSPECIFIED, Rotation.PHASE_DONE)
+
+
+def plan_start(
+    store: Store,
+    identity: Identity,
+    request: StartRotationRequest,
+    operator: str,
+    now_unix_ms: int,
+    new_id: Callable[[], str],
+) -> tuple[StartRotationReply, TransactionBuilder]:
+    """Begins a rotation, or joins the one that is running. `operator`: the name for the caller's new certificate;
+    empty if the caller may have none. Raises Refused."""
+    _check(request)
+    require_access_level(store, "rotations")
+    operator_key = _operator_key(request) if operator and request.ca else None
+    key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
+    builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
+    rotation = cluster.rotation
+    repeated = bool(request.request_id) and request.request_id == rotation.request_id
+    skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
+    was_running = is_running(rotation) and not repeated
+    if was_running and (request.ca > rotation.ca or request.key > rotation.key or request.stolen > rotation.stolen):
+        raise Refused(
+            "a rotation that replaces less is running; start this one when it is done (`fairway auth rotation`)",
+            Kind.CONFLICT,
+        )
+    if not was_running and not repeated:
+        rotation.number += 1
+        rotation.phase, rotation.ca, rotation.key = Rotation.PHASE_TRUST, request.ca, request.key
+        rotation.started_unix_ms = rotation.phase_since_unix_ms = now_unix_ms
+        rotation.request_id, rotation.operator_key_sha256 = request.request_id, key_sha256
+        rotation.stolen = request.stolen
+        del rotation.skipped_node_ids[:]
+        _check_routes(store, request)
+        if request.stolen:
+            _check_absent(store, skipped)
+            _revoke_join_tokens(store, builder, now_unix_ms)
+        if request.key:
+            kept = revocation_key(store, identity)
+            cluster.revocation_key_sealed = seal(cluster_key, kept, ca_context(cluster.meta.id))
+            cluster_key += new_key()
+            _give_voters(store, builder, cluster_key)
+        if request.ca:
+            _add_ca(cluster, cluster_key, now_unix_ms)
+            builder.extend(_plan_operators(store, rotation, operator, new_id))
+    rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped})
+    if cluster != cluster_of(store):
+        builder.update(cluster).needs(ACCESS_LEVEL)
+    reply = StartRotationReply(rotation=rotation, was_running=was_running)
+    # Only for the key that began the rotation: whoever has the old CA's key can pass for any operator.
+    if operator_key is not None and rotation.ca and key_sha256 == rotation.operator_key_sha256:
+        authority = open_newest_authority(cluster, cluster_key)
+        reply.operator_certificate_pem = authority.sign_operator(operator_key, cluster.meta.id, operator, now_unix_ms)
+        reply.ca_pem = bundle_of(cluster)
+    return reply, builder
+
+
+def plan_next_phase(
+    store: Store, identity: Identity, now_unix_ms: int, new_id: Callable[[], str]
+) -> TransactionBuilder:
+    """For when all hosts have done their part of the present one. While something is sealed under the old key, it plans
+    to seal that again instead. Raises Refused."""
+    builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
+    rotation = cluster.rotation
+    if rotation.phase == Rotation.PHASE_TRUST:
+        rotation.phase = Rotation.PHASE_RENEW
+        if rotation.key:
+            _give_voters(store, builder, b"".join(reversed(keys_in(cluster_key))))
+            if len(store.table(Certificate)):
+                cluster.route_key_epoch += 1
+        if rotation.ca:
+            cluster.ca_certificate_pem = cluster.authorities[-1].certificate_pem
+            cluster.ca_private_key_sealed, cluster.next_ca_private_key_sealed = cluster.next_ca_private_key_sealed, b""
+    elif rotation.phase == Rotation.PHASE_RENEW:
+        rotation.phase = Rotation.PHASE_DROP
+        if rotation.key:
+            if len(resealing := plan_resealing(store, cluster_key)):
+                return resealing
+            _give_voters(store, builder, keys_in(cluster_key)[0])
+            rotation.key_replaced_unix_ms = now_unix_ms
+        if rotation.ca:
+            cluster.authorities[-2].trusted = False
+            replace_route_ca(store, identity, builder, now_unix_ms, new_id, stolen=rotation.stolen)
+            rotation.ca_replaced_unix_ms = now_unix_ms
+    else:
+        rotation.phase = Rotation.PHASE_DONE
+    rotation.phase_since_unix_ms = now_unix_ms
+    return builder.update(cluster)
+
+
+def _check(request: StartRotationRequest) -> None:
+    if not request.ca and not request.key:
+        raise Refused("choose what to replace: the CA, the cluster key, or both")
+    if request.stolen and not (request.ca and request.key):
+        raise Refused("after a theft, both the CA and the cluster key must be replaced")
+    if len(request.request_id) > REQUEST_ID_CHARACTERS_MAX:
+        raise Refused(f"a request id has at most {REQUEST_ID_CHARACTERS_MAX} characters")
+
+
+def _check_routes(store: Store, request: StartRotationRequest) -> None:
+    """In a cluster of an older release, browsers may trust the very CA that is to be dropped."""
+    if not request.ca or request.stolen or route_authority(store).certificate_pem:
+        return
+    if any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate)):
+        raise Refused(
+            "routes with `tls: cluster` still use this CA, and their clients would stop trusting them; give them their "
+            "own first with `fairway route rotate-ca`",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _check_absent(store: Store, skipped: set[str]) -> None:
+    """A voter that is still a node gets the new CA and key when it returns, also in a thief's hands."""
+    voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
+    absent = sorted(n.meta.name for n in voters if n.state != objects.NODE_STATE_READY and n.meta.id not in skipped)
+    if absent:
+        raise Refused(
+            f"{absent[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
+            f"`fairway node rm --force {absent[0]}` first; if it is safe, add --skip {absent[0]}",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _revoke_join_tokens(store: Store, builder: TransactionBuilder, now_unix_ms: int) -> None:
+    """The stolen host has joined with one of them."""
+    for token in store.table(objects.JoinToken):
+        if not token.revoked and token.expires_unix_ms > now_unix_ms:
+            after = deepcopy(token)
+            after.revoked = True
+            builder.update(after)
+
+
+def _operator_key(request: StartRotationRequest) -> PublicKey | None:
+    try:
+        return requested_key(request.operator_request_pem) if request.operator_request_pem else None
+    except ValueError as error:
+        raise Refused(f"operator_request_pem cannot be used: {error}") from error
+
+
+def _plan_operators(store: Store, rotation: Rotation, starter: str, new_id: Callable[[], str]) -> TransactionBuilder:
+    """An operator gets a certificate from the new CA by a key that its account lists. Operators' contexts are made on
+    voters, so after a theft only the starter's new key counts."""
+    builder, key_sha256 = TransactionBuilder(), rotation.operator_key_sha256
+    if key_sha256 and not (rotation.stolen and store.table(Account).unique("name", starter)):
+        builder = plan_admin(store, RecordAdminRequest(name=starter, public_key_sha256=key_sha256), new_id)
+    for account in store.table(Account) if rotation.stolen else ():
+        if account.kind == Account.KIND_OPERATOR:
+            after = deepcopy(account)
+            after.renewed_keys_sha256[:] = [key_sha256] if key_sha256 and account.meta.name == starter else []
+            builder.update(after)
+    return builder
+
+
+def _give_voters(store: Store, builder: TransactionBuilder, cluster_key: bytes) -> None:
+    for node in store.table(objects.Node):
+        if node.role != objects.NODE_ROLE_VOTER:
+            continue
+        if not node.public_key:
+            raise Refused(
+                f"a new cluster key cannot be encrypted for {node.meta.name}, which has not been up since the upgrade "
+                "was completed; start that host or remove it",
+                Kind.NOT_POSSIBLE,
+            )
+        after = deepcopy(node)
+        after.wrapped_cluster_key = wrap(cluster_key, node)
+        builder.update(after)
+
+
+def _add_ca(cluster: objects.Cluster, cluster_key: bytes, now_unix_ms: int) -> None:
+    old = open_authority(cluster, cluster_key)
+    new = CertificateAuthority.create(f"{cluster.meta.id} {cluster.rotation.number}", now_unix_ms)
+    added = Authority(
+        certificate_pem=new.certificate_pem(), endorsement=endorse(old.key, new.certificate), trusted=True
+    )
+    listed = deepcopy([*authorities_of(cluster), added][-AUTHORITIES_MAX:])
+    del cluster.authorities[:]
+    cluster.authorities.extend(listed)
+    cluster.next_ca_private_key_sealed = sealed_ca_key(new, cluster.meta.id, keys_in(cluster_key)[-1])

@@ -1,0 +1,59 @@
+"""At the join port, a user or an operator trades a certificate of an earlier CA for one of the present CA."""
+
+from __future__ import annotations
+
+from cryptography import x509
+
+from daemon.access.exchange import requested_key
+from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.rights import rights_of
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import certificates
+from daemon.node.identity.authority import cluster_of, open_for_clients
+from daemon.node.identity.client_renewal import account_of, knows_key, renewed_end_unix_ms
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
+from proto.formats.authorities import bundle_of, issuer_among
+from proto.process import clock
+from proto.rules.metadata import CA_REPLACED
+
+CERTIFICATE_BYTES_MAX = 2 << 10  # twice ours; `issuer_among` keeps thousands, and here strangers send them
+
+
+async def trade_certificate(
+    voter: VoterContext, memory: RevocationMemory, request: ExchangeRequest, _address: str
+) -> ExchangeReply:
+    """On the leader. The old certificate may be forged, so it is the key that counts. Raises Refused."""
+    key, store, now_unix_ms = requested_key(request), await voter.current_store(), clock.unix_ms()
+    cluster = cluster_of(store)
+    peer = _holder(cluster, request.old_certificate_pem, key, now_unix_ms)
+    account = account_of(store, peer)
+    end_unix_ms = renewed_end_unix_ms(account, now_unix_ms)
+    if account is None or end_unix_ms is None or not knows_key(account, key):
+        raise Refused(
+            "the cluster's CA was replaced, and this context's key was not carried over", Kind.DENIED, CA_REPLACED
+        )
+    rights = rights_of(store, peer, now_unix_ms)
+    memory.check(peer)
+    authority = open_for_clients(cluster, voter.identity)
+    pem = authority.sign_client(key, cluster.meta.id, peer, now_unix_ms, end_unix_ms)
+    caller = GetCallerReply(actor=rights.actor)
+    return ExchangeReply(
+        credential=Credential(certificate_pem=pem, ca_certificate_pem=bundle_of(cluster), caller=caller)
+    )
+
+
+def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
+    """Refuses a certificate that has expired."""
+    earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
+    try:
+        if len(pem) > CERTIFICATE_BYTES_MAX:
+            raise ValueError(f"it is larger than {CERTIFICATE_BYTES_MAX} bytes")
+        certificate = certificates.load_certificate(pem)
+        if (issuer := issuer_among(certificate, earlier)) is None or certificate.public_key() != key:
+            raise ValueError("it is not from an earlier CA of this cluster, or for another key")
+        certificates.check_issued_by(certificate, issuer, now_unix_ms)
+        return certificates.parse_peer(certificates.certificate_der(certificate), cluster.meta.id)
+    except ValueError as error:
+        raise Refused(f"the old certificate cannot be traded: {error}") from error

@@ -1,0 +1,75 @@
+"""What the cluster learns of this daemon's starts and stops: how the last one ended, that it stops, an upgrade."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.node.config.sections import HostConfig
+from daemon.node.host.view import HostView
+from daemon.node.ids import new_id
+from daemon.operations.upgrade.versions import Versions
+from proto.nodes_pb2 import DaemonLife
+
+logger = logging.getLogger(__name__)
+
+TELL_S_MAX = 2.0
+TOLD_LOOK_S = 0.02
+UPGRADE_LOOK_S = 0.5
+
+
+class Life:
+    """Two files are there while a daemon runs: one on disk, and one in memory, which a restart of the host takes."""
+
+    def __init__(self, host: HostConfig, versions: Versions) -> None:
+        self._now = DaemonLife()
+        self._versions = versions
+        self._on_disk, self._in_memory = host.state_folder / "running", host.run_folder / "running"
+
+    def begin(self) -> None:
+        """Once this is the only daemon of the host."""
+        if self._in_memory.exists():
+            self._now.last_end = DaemonLife.END_CRASH
+            logger.warning("the last fairwayd did not stop cleanly: it crashed or was killed")
+        elif self._on_disk.exists():
+            self._now.last_end = DaemonLife.END_HOST_FAILURE
+            logger.warning("this host was not shut down cleanly: it crashed or lost power")
+        self._now.upgrading = self._versions.on_trial()
+        for path in (self._on_disk, self._in_memory):
+            _mark(path, running=True)
+
+    def end(self) -> None:
+        """After a stop that was asked for."""
+        for path in (self._on_disk, self._in_memory):
+            _mark(path, running=False)
+
+    async def report(self, reports: Reports, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Returns when no upgrade is under way any more."""
+        reports.life(self._now)
+        task_status.started()
+        while self._now.upgrading:
+            await trio.sleep(UPGRADE_LOOK_S)
+            self._now.upgrading = self._versions.on_trial()
+            reports.life(self._now)
+
+    async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
+        """Returns the id of this stop when the cluster has stored it, or after TELL_S_MAX."""
+        self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), self._versions.on_trial()
+        reports.life(self._now)
+        with trio.move_on_after(TELL_S_MAX):
+            while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event
+                await trio.sleep(TOLD_LOOK_S)
+        return self._now.stop_id
+
+
+def _mark(path: Path, *, running: bool) -> None:
+    try:
+        if running:
+            path.touch()
+        else:
+            path.unlink(missing_ok=True)
+    except OSError as error:  # a full disk must not keep the daemon from running
+        logger.warning("%s cannot be written: %s", path, error.strerror)

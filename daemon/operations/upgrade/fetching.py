@@ -1,0 +1,81 @@
+"""Gets the package of an upgrade from other hosts into a file, while the leader keeps asking to run it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import shlex
+import shutil
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+from typing import IO
+
+import trio
+
+from daemon.agent.images.agent import ImageAgent
+from daemon.node.errors import Kind, Refused
+from proto.formats.shipped_files import FILE_BYTES_MAX
+from proto.packages_pb2 import FairwayPackage
+from runtime.images.store import ImageStore
+
+logger = logging.getLogger(__name__)
+
+FETCH_S_MAX = 1800.0
+RETRY_S = 2.0
+
+
+class PackageFetcher:
+    """`run` it. It keeps one file at most."""
+
+    def __init__(self, agent: ImageAgent, images: ImageStore, state_folder: Path) -> None:
+        self._agent = agent
+        self._images = images
+        self._file = state_folder / "upgrade.deb"
+        self._held: FairwayPackage | None = None
+        self._problem = ""
+        self._ask, self._asked = trio.open_memory_channel[FairwayPackage](0)
+
+    def command(self, package: FairwayPackage) -> str:
+        """The shell command that upgrades this host and removes the file. Raises Refused until the file is here."""
+        if package != self._held or not self._file.exists():
+            with contextlib.suppress(trio.WouldBlock):
+                self._ask.send_nowait(package)
+            raise Refused(self._problem or f"it is fetching {package.name}", Kind.NOT_POSSIBLE)
+        program, file = str(Path(sys.executable).with_name("fairway-upgrade-host")), str(self._file)
+        upgrade = shlex.join([program, file, f"--sha256={package.sha256}"])
+        # With the trap the shell waits at a deadline until the upgrade has gone back.
+        return f"trap : TERM; {upgrade}; status=$?; rm -f {shlex.quote(file)}; exit $status"
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async for package in self._asked:
+            self._held = None
+            try:
+                with trio.fail_after(FETCH_S_MAX):
+                    await self._fetch(package)
+                self._held, self._problem = package, ""
+            except Exception as error:
+                self._problem = f"it cannot fetch {package.name}: {str(error) or type(error).__name__}"
+                logger.warning("upgrade of this host: %s", self._problem)
+                await trio.sleep(RETRY_S)
+
+    async def _fetch(self, package: FairwayPackage) -> None:
+        await self._agent.hold(package.files_digest, package.name, logger.info)
+        digest = (await self._images.blobs(package.files_digest))[-1]
+        with tempfile.TemporaryFile(dir=self._file.parent) as layer:
+            async with contextlib.aclosing(self._images.read_blob(digest)) as chunks:
+                async for data in chunks:
+                    await trio.to_thread.run_sync(layer.write, data)
+            await trio.to_thread.run_sync(self._take_out, layer)
+
+    def _take_out(self, layer: IO[bytes]) -> None:
+        layer.seek(0)
+        with tarfile.open(fileobj=layer, mode="r:") as archive:
+            entry = next((each for each in archive if each.isfile()), None)
+            if entry is None or entry.size > FILE_BYTES_MAX or (content := archive.extractfile(entry)) is None:
+                raise ValueError("what was uploaded is no package")
+            self._file.unlink(missing_ok=True)
+            with self._file.open("wb") as file:
+                shutil.copyfileobj(content, file)

@@ -1,0 +1,119 @@
+"""Checks a package (packaging/deb.py) and puts its build beside the others. Everything here raises NotUpgraded."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from daemon.operations.upgrade.versions import NotUpgraded, Versions
+from proto.process import durable
+
+BUILD_IN_PACKAGE = "usr/lib/fairway/build"
+COMMAND_S_MAX = 300.0
+CHECK_S_MAX = 60.0
+SPARE_BYTES_MIN = 256 << 20  # the log of consensus is often on the same disk
+SAID_LINES_MAX = 3
+_NAME = re.compile(r"[0-9][0-9A-Za-z.+~-]{0,63}")
+
+
+@dataclass(frozen=True)
+class Build:
+    folder: Path
+    feature_level: int
+
+
+def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> str:
+    """What the command prints. `what`: how the message begins where it fails."""
+    try:
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=seconds_max, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise NotUpgraded(f"{what}: {command[0]} did not end within {seconds_max:g} s") from None
+    except OSError as error:
+        raise NotUpgraded(f"{what}: {command[0]}: {error.strerror}") from error
+    if done.returncode != 0:
+        said = " ".join(line.strip() for line in done.stderr.splitlines()[-SAID_LINES_MAX:])
+        raise NotUpgraded(f"{what}: {said or f'exit status {done.returncode}'}")
+    return done.stdout.strip()
+
+
+def unpack(package: Path, sha256: str, versions: Versions) -> Build:
+    with package.open("rb") as file:
+        found = hashlib.file_digest(file, "sha256").hexdigest()
+    if found != sha256:
+        raise NotUpgraded(f"the package is damaged: its SHA-256 is {found}, not {sha256}")
+    fields = "--showformat=${Package}/${Architecture}/${Installed-Size}"
+    name, architecture, size_kib = run("the package is damaged", "dpkg-deb", fields, "--show", package).split("/", 2)
+    if name != "fairway" or not size_kib.isdigit():
+        raise NotUpgraded(f"the package {name} is not one that Fairway's `./run package` has built")
+    if architecture != (own := run("this host's architecture is unknown", "dpkg", "--print-architecture")):
+        raise NotUpgraded(f"the package is for {architecture}, and this host is {own}")
+    needed_bytes = (int(size_kib) << 10) + SPARE_BYTES_MIN
+    if shutil.disk_usage(versions.folder).free < needed_bytes:
+        raise NotUpgraded(f"{versions.folder} needs {needed_bytes >> 20} MiB of free space")
+    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
+        run("the package is damaged", "dpkg-deb", "--extract", package, work)
+        return _place(Path(work, BUILD_IN_PACKAGE), versions)
+
+
+def copy(unpacked: Path, versions: Versions) -> Build:
+    """Of the files that dpkg has installed. It replaces them at will, and a daemon loads modules while it runs."""
+    build = _described(unpacked, versions)
+    if build.folder.exists():
+        return build
+    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
+        run("the build cannot be copied", "cp", "--archive", "--reflink=auto", unpacked, Path(work, "build"))
+        return _place(Path(work, "build"), versions)
+
+
+def _described(unpacked: Path, versions: Versions) -> Build:
+    try:
+        about = json.loads((unpacked / "build.json").read_text())
+        if not _NAME.fullmatch(about["name"]):
+            raise ValueError("the name is not valid")
+        return Build(versions.folder.resolve() / about["name"], int(about["feature_level"]))
+    except (OSError, ValueError, LookupError, TypeError) as error:
+        raise NotUpgraded(f"the package is damaged: build.json: {error}") from error
+
+
+def _place(unpacked: Path, versions: Versions) -> Build:
+    """The name of a build says what is in it, so one that is there already stays."""
+    build = _described(unpacked, versions)
+    if not build.folder.exists():
+        # Other users than root cannot save bytecode, and each of their commands would start slowly.
+        compiling = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
+        run("the build's Python files do not compile", "nice", *compiling)
+        run("the build cannot be written", "sync", "--file-system", unpacked)
+        durable.rename(unpacked, build.folder)
+    return build
+
+
+def check(build: Build, daemon_arguments: list[str]) -> None:
+    """That the build loads on this host and takes its settings."""
+    command = (str(build.folder / "bin/fairwayd"), *daemon_arguments, "--check")
+    run("the new build does not run on this host", *command, seconds_max=CHECK_S_MAX)
+
+
+def known_to_dpkg() -> bool:
+    try:
+        return run("", "dpkg-query", "--showformat=${db:Status-Want}", "--show", "fairway") in ("install", "hold")
+    except NotUpgraded:
+        return False
+
+
+def register(package: Path) -> None:
+    """Has apt install the package whose build runs already: that brings its unit, manual and version number."""
+    os.environ |= {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+    with tempfile.TemporaryDirectory() as folder:
+        named = Path(folder, "fairway.deb")  # apt goes by the ending
+        shutil.copyfile(package, named)
+        options = ("--yes", "--reinstall", "--allow-downgrades", "--no-remove", "--no-install-recommends")
+        run("apt did not install the package", "apt-get", "-o", "DPkg::Lock::Timeout=120", "install", *options, named)

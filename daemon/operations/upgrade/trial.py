@@ -1,0 +1,96 @@
+"""Restarts fairwayd with another build, and goes back where that does not become healthy."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from pathlib import Path
+
+from daemon.operations.upgrade import health, package, service
+from daemon.operations.upgrade.versions import NotUpgraded, Versions
+from proto.control_pb2 import LocalStatusReply
+
+HEALTHY_S_MAX = 30.0  # from the end of one daemon until the next is healthy
+STEADY_S = 5.0  # for so long it must stay so
+SETTLE_S_MAX = 10.0  # for the daemon before, which may just be finding a new leader
+STOP_S_MAX = 20.0
+FAILED_STOP_S_MAX = 3.0
+LOOK_S = 0.2
+ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+
+class NotBack(NotUpgraded):
+    """The build before is not healthy either."""
+
+
+def say(line: str) -> None:
+    """A reader that has gone must not end an upgrade half-way."""
+    with contextlib.suppress(OSError):
+        os.write(1, f"{line}\n".encode(errors="replace"))
+
+
+def switch(versions: Versions, build: package.Build, running: service.Process) -> None:
+    """Raises NotUpgraded: the build before runs, still or again; NotBack."""
+    socket = service.socket_of(running)
+    package.check(build, running.arguments)
+    before = _settled(socket)
+    if before is not None and before.cluster_feature_level > build.feature_level:
+        raise NotUpgraded(
+            f"{build.folder.name} knows feature level {build.feature_level}, "
+            f"and the cluster is at {before.cluster_feature_level}: use a newer package"
+        )
+    say(f"restarting fairwayd as {build.folder.name}; containers keep running")
+    try:
+        try:
+            _start(versions, build.folder, socket, before, STOP_S_MAX, STEADY_S)
+        finally:
+            for number in ENDING_SIGNALS:  # what follows is brought to its end
+                signal.signal(number, signal.SIG_IGN)
+        versions.accept()
+    except (NotUpgraded, OSError) as error:
+        say(f"going back to {running.build}: {error}")
+        try:
+            _start(versions, running.build, socket, before, FAILED_STOP_S_MAX, 0.0)
+        except (NotUpgraded, OSError) as second:
+            raise NotBack(f"{error}. After going back: {second}; see `journalctl -u fairwayd`") from second
+        raise NotUpgraded(f"{error}; the old build runs again") from error
+
+
+def _settled(socket: Path) -> LocalStatusReply | None:
+    deadline_s = time.monotonic() + SETTLE_S_MAX
+    while True:
+        status = service.status(socket)
+        if not health.problem(LocalStatusReply(), status) or time.monotonic() > deadline_s:
+            return status
+        time.sleep(LOOK_S)
+
+
+def _start(
+    versions: Versions, build: Path, socket: Path, before: LocalStatusReply | None, stop_s_max: float, steady_s: float
+) -> None:
+    """Returns when one process of this build has been healthy for `steady_s`."""
+    last = service.last_started()
+    versions.try_out(build)
+    if last is not None:
+        service.restart(last, stop_s_max)
+    deadline_s = time.monotonic() + HEALTHY_S_MAX
+    while (process := service.last_started()) is None or process == last or process.build != build:
+        if time.monotonic() > deadline_s:
+            raise NotUpgraded(f"nothing started fairwayd within {HEALTHY_S_MAX:g} s")
+        if process is not None and process != last:  # it began just before the link changed
+            service.restart(last := process, FAILED_STOP_S_MAX)
+        time.sleep(LOOK_S)
+    unhealthy_s = time.monotonic()
+    while True:
+        problem = health.problem(before, service.status(socket))
+        if not process.alive():
+            raise NotUpgraded(f"fairwayd {build.name} crashed or was killed")
+        if problem:
+            unhealthy_s = time.monotonic()
+            if unhealthy_s > deadline_s:
+                raise NotUpgraded(f"fairwayd {build.name} is not healthy after {HEALTHY_S_MAX:g} s: {problem}")
+        elif time.monotonic() - unhealthy_s >= steady_s:
+            return
+        time.sleep(LOOK_S)

@@ -1,0 +1,47 @@
+"""The control API's methods about accounts and rights."""
+
+from __future__ import annotations
+
+from daemon.access import accounts
+from daemon.access.call import Call
+from daemon.access.can_i import check_access
+from daemon.access.revocations import revocation_key
+from daemon.node.identity.authority import cluster_of
+from proto import accounts_api_pb2 as api
+from proto.process import clock
+from raft.view import whole
+
+
+class ControlAccounts:
+    """Runs on the leader."""
+
+    async def create_account(self, request: api.CreateAccountRequest, call: Call) -> api.CreateAccountReply:
+        key = revocation_key(whole(call.store), call.identity)
+        return await call.apply(lambda store, now, _id: accounts.plan_create(store, request, call.actor, key, now))
+
+    async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
+        store = await call.current_store()
+        found = (
+            [accounts.public(accounts.find_account(store, request.name))] if request.name else accounts.listed(store)
+        )
+        return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
+
+    async def change_grant(self, request: api.ChangeGrantRequest, call: Call) -> api.AccountReply:
+        return await call.apply(lambda store, now, _id: accounts.plan_change_grant(store, request, now))
+
+    async def revoke_account(self, request: api.RevokeAccountRequest, call: Call) -> api.AccountReply:
+        key = revocation_key(whole(call.store), call.identity)
+        return await call.apply(lambda store, now, _id: accounts.plan_revoke(store, request, call.actor, key, now))
+
+    async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:
+        cluster, rights = cluster_of(whole(await call.current_store())), call.access.rights
+        return api.GetCallerReply(
+            actor=rights.actor,
+            grants=rights.grants,
+            expires_unix_ms=rights.expires_unix_ms,
+            cluster_name=cluster.meta.name,
+            cluster_id=cluster.meta.id,
+        )
+
+    async def check_access(self, request: api.CheckAccessRequest, call: Call) -> api.CheckAccessReply:
+        return check_access(whole(await call.current_store()), call.access.rights, request)

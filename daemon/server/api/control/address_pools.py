@@ -1,0 +1,37 @@
+"""The control API's method that grows the address pools."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import Any
+
+import grpc
+
+from daemon.access.call import Call
+from daemon.node.rpc.fan_out import ask_each
+from daemon.workloads.commands.address_pools import grown, plan_grow_pools
+from proto import objects_pb2 as objects
+from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest, ReadHostRoutesRequest
+from proto.nodes_pb2 import HostRoute
+from proto.process import grpc_trio
+
+ANSWER_S_MAX = 5.0
+
+
+class ControlAddressPools:
+    """Runs on the leader."""
+
+    async def grow_pools(self, request: GrowPoolsRequest, call: Call) -> GrowPoolsReply:
+        store = await call.current_store()
+        reached: dict[str, Sequence[HostRoute]] = {}
+
+        async def ask(node: objects.Node) -> None:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                async with call.peers.briefly(node.meta.id, node.address, node.api_port) as stub:
+                    asked: Any = stub.ReadHostRoutes(ReadHostRoutesRequest(), timeout=ANSWER_S_MAX)
+                    reached[node.meta.id] = (await grpc_trio.call(asked)).routes
+
+        if grown(store, request) != next(iter(store.table(objects.Cluster))):
+            await ask_each([node for node in store.table(objects.Node) if node.state == objects.NODE_STATE_READY], ask)
+        return (await call.commit(lambda store, _now, _id: plan_grow_pools(store, request, reached)))[0]

@@ -1,0 +1,57 @@
+"""The control API's methods for alerts and silences."""
+
+from __future__ import annotations
+
+import contextlib
+
+from daemon.access.call import Call
+from daemon.monitoring.alerts.plan import plan_silenced
+from daemon.monitoring.alerts.silences import plan_end, plan_silence
+from daemon.monitoring.alerts.states import in_order, is_open
+from daemon.node.errors import Refused
+from daemon.state.level import require_level
+from proto import alerts_pb2 as alerts
+from proto.process import clock
+from raft.features import MONITORING_LEVEL
+
+DETAILED_BYTES_MAX = 1 << 20  # of a reply; further alerts come without their log lines
+
+
+class ControlAlerts:
+    """Runs on the leader."""
+
+    async def list_alerts(self, request: alerts.ListAlertsRequest, call: Call) -> alerts.ListAlertsReply:
+        store, now_unix_ms = await call.current_store(), clock.unix_ms()
+        require_level(store, MONITORING_LEVEL, "alerts")
+        reply, size_bytes = alerts.ListAlertsReply(), 0
+        for alert in in_order(store.table(alerts.Alert)):
+            if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
+                reply.alerts.append(alert)
+                if request.without_log_lines or (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
+                    reply.alerts[-1].ClearField("log_lines")
+        reply.silences.extend(
+            each
+            for each in sorted(store.table(alerts.Silence), key=lambda each: each.ends_unix_ms)
+            if each.ends_unix_ms > now_unix_ms and (not request.app or each.app in ("", request.app))
+        )
+        return reply
+
+    async def create_silence(self, request: alerts.CreateSilenceRequest, call: Call) -> alerts.CreateSilenceReply:
+        require_level(call.store, MONITORING_LEVEL, "silences")
+        tenant = call.tenant if call.is_for_tenant else ""
+        reply = await call.apply(
+            lambda store, now, new_id: plan_silence(store, request, tenant, call.actor, now, new_id)
+        )
+        await _mark(call)
+        return reply
+
+    async def remove_silence(self, request: alerts.RemoveSilenceRequest, call: Call) -> alerts.RemoveSilenceReply:
+        silence = await call.apply(lambda store, _now, _id: plan_end(store, request.silence))
+        await _mark(call)
+        return alerts.RemoveSilenceReply(silence=silence)
+
+
+async def _mark(call: Call) -> None:
+    """At once, so that the caller sees the effect. Where that fails, the leader's next round does it."""
+    with contextlib.suppress(Refused):
+        await call.leading().writer.carry_out(plan_silenced)

@@ -1,0 +1,128 @@
+"""The control API's methods about apps and services."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.access.call import Call
+from daemon.leader.orchestration.services.job_runs import last_run_succeeded
+from daemon.network.ingress.validation import turn_of, validate_app
+from daemon.server.api.control import views
+from daemon.server.api.control.secrets import prepared_files
+from daemon.state import lookup
+from daemon.state.data_changes import service_data_warnings
+from daemon.state.services import is_job
+from daemon.workloads.commands.rollouts import plan_steer
+from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
+from daemon.workloads.deploy.plan import plan_deploy
+from daemon.workloads.deploy.project_files import check_held
+from daemon.workloads.deploy.repeated import as_first
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+Deployed = tuple[control.PlanAppReply, objects.App]
+
+
+class ControlApps:
+    """Runs on the leader."""
+
+    async def plan_app(self, request: control.DeployAppRequest, call: Call) -> control.PlanAppReply:
+        call = call.in_tenant(request.app.tenant)
+        request.app.tenant = call.tenant
+        files = prepared_files(request.app, call.identity)
+
+        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, control.PlanAppReply]:
+            changes, builder, _ = plan_deploy(
+                store, request.app, now, new_id, files, _origin(request), images_to_build=request.images_to_build
+            )
+            return builder, changes
+
+        changes = await call.dry_run(plan)
+        async with turn_of(call.store, call.tenant):
+            changes.warnings.extend(await validate_app(call, request.app) or ())
+        return changes
+
+    async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
+        call = call.in_tenant(request.app.tenant)
+        request.app.tenant = call.tenant
+        files = prepared_files(request.app, call.identity)
+        planned_at = 0
+
+        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:
+            nonlocal planned_at
+            planned_at = store.revision
+            changes, builder, app = plan_deploy(store, request.app, now, new_id, files, _origin(request), checked)
+            check_held(store, request.app)
+            if changes.other_project and not request.take_over:
+                builder = TransactionBuilder()
+            return builder, (changes, app)
+
+        async with turn_of(call.store, call.tenant):
+            warnings = await validate_app(call, request.app)
+            checked = warnings is not None
+            (changes, app), revision = await call.commit(plan, request.request_id)
+        generation = app.generation  # another deploy may have followed at once
+        if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
+            changes, generation = as_first(call.store, changes, app, revision)
+        reply = control.DeployAppReply(plan=changes, revision=revision)
+        reply.plan.warnings.extend(warnings or ())
+        reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
+        reply.app.generation = generation
+        return reply
+
+    async def list_apps(self, _request: control.ListAppsRequest, call: Call) -> control.ListAppsReply:
+        store = await call.current_store()
+        reply = control.ListAppsReply()
+        for app in sorted(store.table(objects.App), key=lambda app: app.meta.name):
+            key = (app.meta.tenant, app.meta.name)
+            services = store.table(objects.Service).by("app", key)
+            wanted, running = views.wanted_and_running(store.table(objects.Task).by("app", key), services)
+            reply.apps.add(
+                app=app,
+                service_count=len(services),
+                task_running_count=running,
+                task_wanted_count=wanted,
+                job_count=sum(is_job(service.spec) for service in services),
+                job_done_count=sum(last_run_succeeded(service) for service in services),
+            )
+        return reply
+
+    async def remove_app(self, request: control.RemoveAppRequest, call: Call) -> control.RemoveAppReply:
+        names = await call.apply(lambda store, now, _id: plan_remove_app(store, request, now))
+        return control.RemoveAppReply(services=names)
+
+    async def list_services(self, request: control.ListServicesRequest, call: Call) -> control.ListServicesReply:
+        store = await call.current_store()
+        found = lookup.find_services(store, request.service, request.app)
+        found.sort(key=lambda service: (service.app, service.meta.name))
+        all_of_them = [service if request.service else views.without_history(service) for service in found]
+        return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
+
+    async def scale_service(self, request: control.ScaleServiceRequest, call: Call) -> control.ScaleServiceReply:
+        def plan(store: Store) -> tuple[tuple[objects.Service, list[str]], TransactionBuilder]:
+            after, builder = plan_scale(store, lookup.find_service(store, request.service), request.replicas)
+            return (after, service_data_warnings(store, after)), builder
+
+        service, warnings = await call.apply(lambda store, _now, _id: plan(store))
+        stored = call.store.get(objects.Service, service.meta.id) or service
+        return control.ScaleServiceReply(service=stored, warnings=warnings)
+
+    async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
+        def plan(store: Store, now: int) -> tuple[TransactionBuilder, tuple[objects.Service, str, list[str]]]:
+            (after, message), builder = plan_steer(store, lookup.find_service(store, request.service), request, now)
+            return builder, (after, message, service_data_warnings(store, after))
+
+        (service, message, warnings), revision = await call.commit(lambda store, now, _: plan(store, now))
+        stored = call.store.get(objects.Service, service.meta.id) or service
+        return control.SteerRolloutReply(service=stored, message=message, revision=revision, warnings=warnings)
+
+    async def remove_service(self, request: control.RemoveServiceRequest, call: Call) -> control.RemoveServiceReply:
+        await call.change(lambda store: plan_remove_service(store, lookup.find_service(store, request.service)))
+        return control.RemoveServiceReply()
+
+
+def _origin(request: control.DeployAppRequest) -> objects.Origin | None:
+    """None from an older client."""
+    return request.origin if request.HasField("origin") else None

@@ -1,0 +1,42 @@
+"""The control API's methods about backups of the cluster's state, and about the end of a rehearsal."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from daemon.access.call import Call
+from daemon.node.rpc.service import Send
+from daemon.operations.backup.cluster.create import backup_pieces
+from daemon.operations.backup.cluster.project_files import FileArchives
+from daemon.operations.backup.cluster.rehearsal import plan_end
+from daemon.state.draft import Draft
+from proto import control_pb2 as control
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+class ControlBackup:
+    """Runs on the leader."""
+
+    def __init__(self, archives: FileArchives) -> None:
+        self._archives = archives
+
+    async def create_backup(self, request: control.CreateBackupRequest, call: Call, send: Send) -> None:
+        """Streams all that was committed before the call."""
+        await call.current_store()
+        await call.audit()
+        seal, key = request.seal, request.sealing_key
+        made = backup_pieces(call.member, call.identity, self._archives, seal, key, clock.unix_ms())
+        async with contextlib.aclosing(made) as pieces:
+            async for piece in pieces:
+                await send(control.BackupChunk(data=piece))
+
+    async def end_rehearsal(self, request: control.EndRehearsalRequest, call: Call) -> control.EndRehearsalReply:
+        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, control.DisasterPlan]:
+            described = plan_end(draft := Draft(store, now, new_id))
+            return draft.builder(), described
+
+        described = await call.dry_run(plan) if request.plan_only else (await call.commit(plan))[0]
+        return control.EndRehearsalReply(plan=described)

@@ -1,0 +1,70 @@
+"""The control API's method that verifies a backup target, or runs drills."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from daemon.access.call import Call
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Send
+from daemon.operations.backup.data import drills
+from daemon.operations.backup.data.plan import why_no_data, with_slots
+from daemon.operations.backup.data.target_maintenance import TargetUpkeep
+from daemon.server.api.control.data_backups import commit, reaching
+from daemon.state.backups import find_target
+from daemon.state.lookup import find_volume
+from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
+from daemon.state.tenants import name_in_cluster
+from proto.data_backups_pb2 import VerifyBackupsReply, VerifyBackupsRequest
+from proto.objects_pb2 import Volume
+from raft.store import Store
+from spec.volumes.backups import restore_words
+
+
+class ControlBackupChecks:
+    """Runs on the leader."""
+
+    def __init__(self, upkeep: TargetUpkeep) -> None:
+        self._upkeep = upkeep
+
+    async def verify_backups(self, request: VerifyBackupsRequest, call: Call, send: Send) -> None:
+        store = await call.current_store()
+        if request.drill:
+            for volume in _to_drill(store, request):
+                await send(await _drill(call, volume))
+            return
+        refuse_in_rehearsal(store, TARGET_WRITES)
+        with reaching(request.target):
+            await self._upkeep.verify(request.target, request.all_data, send)
+
+
+def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
+    target = request.target and find_target(store, request.target).meta.name
+    if request.volume:
+        volumes = [*with_slots(store, find_volume(store, request.volume))]
+    else:
+        volumes = [each for each in store.table(Volume) if not why_no_data(each)]
+
+    def target_of(volume: Volume) -> str:
+        return volume.backup_status.good.snapshot.target or volume.backup.target
+
+    if not (found := [each for each in volumes if target in ("", target_of(each))]):
+        raise Refused(f"no {'such ' * bool(request.volume)}volume is backed up to {target}", Kind.NOT_FOUND)
+    return sorted(found, key=name_in_cluster)
+
+
+async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
+    reply, store = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True), call.store
+    try:
+        run = await commit(call, partial(drills.plan_drill, volume=store.get(Volume, volume.meta.id) or volume))
+    except Refused as refused:
+        reply.message = refused.message
+        return reply
+    while drills.drill_of(store, volume) is not None:
+        await store.changed(store.revision)
+    ended = (store.get(Volume, volume.meta.id) or Volume()).backup_status.drill
+    if ended.id != run.id:
+        reply.message = "the drill was cancelled"
+    else:
+        reply.message, reply.failed = ended.result.error or restore_words(ended), bool(ended.result.error)
+    return reply

@@ -1,0 +1,45 @@
+"""The control API's methods about what tenants may have, and about how tasks lie over hosts."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.access.call import Call
+from daemon.node.ids import new_id
+from daemon.workloads.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
+from proto import control_pb2 as control
+from proto.process import clock
+from proto.rules.metadata import ALL_TENANTS
+
+LOOK_S_MAX = 0.3  # for moves, while nothing else is done
+
+
+class ControlBudgets:
+    """Runs on the leader."""
+
+    async def set_quota(self, request: control.SetQuotaRequest, call: Call) -> control.SetQuotaReply:
+        view = await call.apply(lambda store, _now, new_id: plan_set_quota(store, request, new_id))
+        return control.SetQuotaReply(quota=view)
+
+    async def list_quotas(self, request: control.ListQuotasRequest, call: Call) -> control.ListQuotasReply:
+        return control.ListQuotasReply(quotas=quota_views(await call.current_store(), request.tenant))
+
+    async def remove_quota(self, request: control.RemoveQuotaRequest, call: Call) -> control.RemoveQuotaReply:
+        view = await call.apply(lambda store, _now, _id: plan_remove_quota(store, request.tenant))
+        return control.RemoveQuotaReply(quota=view)
+
+    async def rebalance(self, request: control.RebalanceRequest, call: Call) -> control.RebalanceReply:
+        from daemon.workloads.commands.rebalance import plan_rebalance  # loads the scheduler, as being the leader does
+
+        store = await call.current_store()
+        tenant = "" if call.caller.tenant == ALL_TENANTS else call.caller.tenant
+        ends_s = trio.current_time() + LOOK_S_MAX
+
+        def out_of_time() -> bool:
+            return trio.current_time() > ends_s
+
+        if request.plan_only or request.status_only:
+            return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time, tenant)[0]
+        return await call.apply(
+            lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time, tenant)
+        )

@@ -1,0 +1,137 @@
+"""The control API's methods about the cluster, its nodes and tokens."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.access.call import Call
+from daemon.leader.context import VoterContext
+from daemon.leader.writer import Author, swapped
+from daemon.monitoring.doctor.raft_status import hand_over
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity import tokens
+from daemon.node.identity.certificates import load_certificate
+from daemon.node.ids import new_id
+from daemon.server.api.control import views
+from daemon.state import lookup
+from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
+from daemon.workloads.commands.tokens import token_terms
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.formats.authorities import ca_fingerprint
+from proto.process import clock
+from raft.errors import NotServed
+from raft.features import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+async def remove_node(
+    context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author
+) -> control.RemoveNodeReply:
+    """On the leader. Raises Refused, UNAVAILABLE where it was the leader itself, which has handed over then."""
+    leading = context.leading()
+    node = lookup.find_node(await context.current_store(), request.node)
+    if node.meta.id == context.identity.node_id:
+        await hand_over(context)
+        raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
+    message, _ = await leading.writer.commit(lambda store, _now, _id: swapped(plan_remove_node(store, request)), actor)
+    if node.meta.id in context.member.status().voters:
+        try:
+            await context.member.remove_voter(node.meta.id)
+        except NotServed as error:
+            message += f" It still has a vote, which the cluster takes away by itself: {error}."
+    leading.sessions.end(node.meta.id)
+    await context.peers.forget(node.meta.id)
+    return control.RemoveNodeReply(message=message)
+
+
+class ControlCluster:
+    """Runs on the leader."""
+
+    async def get_cluster(self, request: control.GetClusterRequest, call: Call) -> control.GetClusterReply:
+        store = await call.current_store()
+        status = call.member.status()
+        reply = control.GetClusterReply(
+            leader_id=status.leader_id or "",
+            term=status.term,
+            revision=store.revision,
+            voters=status.voters,
+            app_count=len(store.table(objects.App)),
+            service_count=len(store.table(objects.Service)),
+            overload=call.leading().overload(),
+        )
+        if not request.brief:
+            counts = views.wanted_and_running(store.table(objects.Task), store.table(objects.Service))
+            reply.task_wanted_count, reply.task_running_count = counts
+            reply.nodes.extend(sorted(store.table(objects.Node), key=lambda node: node.meta.name))
+        for cluster in store.table(objects.Cluster):
+            reply.cluster.CopyFrom(without_secrets(cluster))
+        return reply
+
+    async def list_nodes(self, request: control.ListNodesRequest, call: Call) -> control.ListNodesReply:
+        store = await call.current_store()
+        sessions = call.leading().sessions
+        leader_id = call.member.status().leader_id or ""
+        page, following = views.page_of_nodes(store, request)
+        return control.ListNodesReply(
+            nodes=[views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id)) for node in page],
+            next=following,
+        )
+
+    async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
+        node = await call.apply(lambda store, now, _id: plan_update_node(store, request, call.actor, now))
+        return control.UpdateNodeReply(node=call.store.get(objects.Node, node.meta.id) or node)
+
+    async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
+        return await remove_node(call, request, call)
+
+    async def create_token(self, request: control.CreateTokenRequest, call: Call) -> control.CreateTokenReply:
+        cluster = next(iter(call.store.table(objects.Cluster)))
+        now = clock.unix_ms()
+        replaced = lookup.find_node(call.store, request.replace) if request.replace else None
+        if replaced is not None:
+            request.role, request.uses_max, request.remove_after_ms = replaced.role, 1, replaced.remove_after_ms
+        terms = token_terms(cluster, request, now)
+        terms.replaces_node_id = replaced.meta.id if replaced is not None else ""
+        fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
+        token, text = tokens.create(new_id(), request.name, request.role, terms.expires_unix_ms, fingerprint)
+        token.MergeFrom(terms)
+        builder = TransactionBuilder().create(token)
+        if token.uses_max or token.labels:
+            builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
+        if token.remove_after_ms:
+            builder.needs(SITES_LEVEL)
+        if token.replaces_node_id:
+            builder.needs(RECOVERY_LEVEL)
+        await call.change(lambda _store: builder)
+        return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
+
+    async def list_tokens(self, _request: control.ListTokensRequest, call: Call) -> control.ListTokensReply:
+        store = await call.current_store()
+        known = sorted(store.table(objects.JoinToken), key=lambda token: token.meta.created_unix_ms)
+        return control.ListTokensReply(tokens=[_without_secret(token) for token in known])
+
+    async def revoke_token(self, request: control.RevokeTokenRequest, call: Call) -> control.RevokeTokenReply:
+        def plan(store: Store, _now: int, _id: object) -> tuple[TransactionBuilder, None]:
+            matches = [
+                token
+                for token in store.table(objects.JoinToken)
+                if request.token and (token.meta.id.startswith(request.token) or token.meta.name == request.token)
+            ]
+            if len(matches) != 1:
+                what = "there is no token" if not matches else f"{len(matches)} tokens match"
+                raise Refused(f"{what} {request.token!r}; `fairway token ls` lists them", Kind.NOT_FOUND)
+            token = deepcopy(matches[0])
+            token.revoked = True
+            return TransactionBuilder().update(token), None
+
+        await call.commit(plan)
+        return control.RevokeTokenReply()
+
+
+def _without_secret(token: objects.JoinToken) -> objects.JoinToken:
+    public = deepcopy(token)
+    public.ClearField("secret_sha256")
+    return public

@@ -1,0 +1,359 @@
+"""The control API's methods about backup targets, and about backups and restores of volumes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from typing import TypeVar
+from weakref import WeakValueDictionary
+
+import grpc
+import trio
+
+from daemon.access.call import Call
+from daemon.access.tenants.target_grants import sharing_warnings, usable_targets
+from daemon.access.writes import check_action
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.cluster.target_access import host_access
+from daemon.operations.backup.data import passwords, targets
+from daemon.operations.backup.data import plan as runs_plan
+from daemon.operations.backup.data.controller import BackupController
+from daemon.operations.backup.data.retention import chosen_for_removal, mark_damaged
+from daemon.state.backup_histories import mark_earlier, mark_foreign, of_cluster, own_cluster
+from daemon.state.backup_retention import annotate
+from daemon.state.backups import Subject, find_target, status_of
+from daemon.state.draft import Draft
+from daemon.state.history import predates_tenant
+from daemon.state.level import require_level
+from daemon.state.lookup import find_volume
+from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
+from daemon.state.tenants import tenant_of
+from daemon.state.volume_release import is_being_released
+from proto import data_backups_pb2 as messages
+from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
+from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
+from raft.features import RECOVERY_LEVEL
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import whole
+from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
+from spec.volumes.storage import full_name
+from spec.words import names_text
+from storage.restic.process import ResticFailure
+
+R = TypeVar("R")
+
+WAIT_S = 1.0
+DECISION_S_MAX = 30.0
+CHECK_S_MAX = 60.0
+OLD_KEYS_S_MAX = 300.0
+HOSTS_CHECKED_MAX = 50
+LISTINGS_AT_ONCE_MAX = 4  # of one target
+RESTORES_MAX = 200  # that one call begins
+
+
+@contextlib.contextmanager
+def reaching(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (ResticFailure, OSError) as error:
+        raise Refused(f"backup target {name}: {error}", Kind.NOT_POSSIBLE) from error
+
+
+async def commit(call: Call, plan: Callable[[Draft], R]) -> R:
+    def planned(store: Store, now: int, new_id: Callable[[], str]) -> tuple[R, TransactionBuilder]:
+        value = plan(draft := Draft(store, now, new_id))
+        return value, draft.builder()
+
+    return await call.apply(planned)
+
+
+class ControlDataBackups:
+    """Runs on the leader. Only admins of the cluster say what restic is run with, since it runs as root."""
+
+    def __init__(self, controller: BackupController, open_repository: targets.Open) -> None:
+        self._controller = controller
+        self._open = open_repository
+        self._listings = WeakValueDictionary[str, trio.CapacityLimiter]()
+
+    async def set_backup_target(
+        self, request: messages.SetBackupTargetRequest, call: Call
+    ) -> messages.SetBackupTargetReply:
+        if request.only_password:
+            return await self._change_password(call, request.name, request.access.password)
+        before = targets.check_request(await call.current_store(), request)
+        kept = targets.kept_host_password(call.identity, before, request.access)
+        with reaching(request.name):
+            hosts, initialised = await targets.prepare(self._open, request.access, kept)
+        target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
+        self._controller.upkeep.note_changed(request.name, initialised)
+        warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
+        if initialised:
+            warnings.extend(targets.empty_warnings(whole(call.store), target))
+        warnings.extend(targets.twin_warnings(whole(call.store), target))
+        granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
+        warnings.extend(sharing_warnings(target, granted))
+        return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
+
+    async def _change_password(self, call: Call, name: str, password: str) -> messages.SetBackupTargetReply:
+        require_level(store := await call.current_store(), RECOVERY_LEVEL, "changes of a target's password")
+        refuse_in_rehearsal(store, TARGET_WRITES)
+        with reaching(find_target(store, name).meta.name):
+            await self._controller.upkeep.change_password(name, password, lambda plan: commit(call, plan))
+        with trio.move_on_after(OLD_KEYS_S_MAX):
+            while runs_plan.is_running(target := find_target(store, name)) or (
+                passwords.has_old_keys(target) and not target.retention_problem
+            ):
+                await store.changed(store.revision)
+        why = target.status.failure or target.retention_problem or "that takes a while"
+        kept = f"the old password works until the state is backed up and its keys are removed: {why}"
+        warnings = [kept] * bool(target.old_key_ids) + targets.twin_warnings(whole(store), target)
+        return messages.SetBackupTargetReply(target=without_secrets(target), warnings=warnings)
+
+    async def list_backup_targets(
+        self, _request: messages.ListBackupTargetsRequest, call: Call
+    ) -> messages.ListBackupTargetsReply:
+        found = sorted((await call.current_store()).table(BackupTarget), key=lambda each: each.meta.name)
+        return messages.ListBackupTargetsReply(targets=map(without_secrets, found))
+
+    async def remove_backup_target(
+        self, request: messages.RemoveBackupTargetRequest, call: Call
+    ) -> messages.RemoveBackupTargetReply:
+        await call.change(lambda store: targets.plan_remove(store, request.name))
+        return messages.RemoveBackupTargetReply()
+
+    async def back_up_cluster(self, request: messages.BackUpClusterRequest, call: Call) -> messages.StartedBackups:
+        return await commit(call, lambda draft: runs_plan.plan_cluster_backup(draft, request))
+
+    async def back_up_volume(self, request: messages.BackUpVolumeRequest, call: Call) -> messages.StartedBackups:
+        return await commit(call, lambda draft: runs_plan.plan_backup(draft, request))
+
+    async def wait_backup(self, request: messages.WaitBackupRequest, call: Call) -> messages.BackupJobState:
+        store = await call.current_store()
+        subject = runs_plan.find_subject(store, request.volume) or find_volume(store, request.volume)
+        run_id = request.run_id or status_of(subject).run.id or status_of(subject).last.id
+        with trio.move_on_after(WAIT_S):
+            while True:
+                status = status_of(runs_plan.find_subject(store, subject.meta.id) or Volume())
+                if status.last.id == run_id:
+                    return messages.BackupJobState(result=status.last.result)
+                if status.run.id != run_id:
+                    raise Refused("the cluster no longer knows this backup or restore", Kind.NOT_FOUND)
+                await store.changed(store.revision)
+        return messages.BackupJobState(progress=self._controller.progress(run_id))
+
+    async def list_backups(self, request: messages.ListBackupsRequest, call: Call) -> messages.ListBackupsReply:
+        await call.current_store()
+        if not request.volume:
+            check_action(call.access, [BackupTarget()])
+            found = await self._snapshots(call, find_target(call.store, request.target))
+            states = [each for each in found if each.kind == STATE]
+            annotate(states, find_target(call.store, request.target).status)
+            mark_foreign(states, own_cluster(call.store))
+            return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
+        volume = _named(call, request.volume)
+        restored = (each.backup_status.restored for each in runs_plan.with_slots(call.store, volume))
+        last = max((each for each in restored if each.id), key=lambda each: each.started_unix_ms, default=None)
+        snapshots, _ = await self._find(call, volume, request, {}, slots=True)
+        return messages.ListBackupsReply(snapshots=snapshots, restored=last)
+
+    async def remove_backups(self, request: messages.RemoveBackupsRequest, call: Call) -> messages.ListBackupsReply:
+        refuse_in_rehearsal(store := await call.current_store(), TARGET_WRITES)
+        if request.volume:
+            subject: Subject = (volume := _named(call, request.volume))
+            target = _target_of(call, volume, request.target)
+        else:
+            check_action(call.access, [BackupTarget()])
+            subject = target = find_target(store, request.target)
+
+        def choose(found: list[BackupSnapshot]) -> list[BackupSnapshot]:
+            now = runs_plan.find_subject(store, subject.meta.id) or subject
+            if isinstance(now, Volume):
+                return chosen_for_removal(_of_volume(call, found, now, ""), request.snapshots, now)
+            own = [
+                each for each in found if each.kind in (STATE, IMAGE) and each.cluster_id == call.identity.cluster_id
+            ]
+            own = [each for each in own if each.kind == STATE or each.damaged]
+            mark_foreign(own, own_cluster(store))
+            return chosen_for_removal(own, request.snapshots, now)
+
+        await call.audit(subject)
+        with reaching(target.meta.name):
+            removed = await self._controller.upkeep.remove(target, subject.meta.id, choose)
+        return messages.ListBackupsReply(snapshots=removed)
+
+    async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
+        from daemon.operations.backup.data import restore_plan  # it needs NumPy, which only a leader loads
+
+        volumes = await _to_restore(call, request.volume)
+        if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
+            names = names_text([*map(full_name, volumes)], "volumes")
+            raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
+        reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot] | Refused]()
+        unreadable: dict[str, list[str]] = {}  # ids of snapshots, by target
+        for volume in volumes:
+            try:
+                if len(reply.runs) >= RESTORES_MAX:
+                    reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
+                    break
+                found, asked = await self._find(call, volume, request, listed)
+                wanted = restore_plan.wanted_of(found, volume, names_text(asked, "targets"), request)
+                if restore_plan.lacks_data(volume) and (source := wanted.snapshot.target) not in unreadable:
+                    with reaching(source):  # a restored state may not know of the newest backup
+                        repository = self._open(host_access(call.identity, find_target(call.store, source)))
+                        unreadable[source] = await repository.unreadable_snapshots()
+                started = await commit(call, lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
+                if ids := unreadable.get(wanted.snapshot.target):
+                    started.warnings.append(unreadable_words(ids))
+                reply.runs.append(started)
+            except Refused as refused:
+                if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
+                    raise
+                reply.problems.append(refused.message)
+        if not request.volume:  # a change reaches no isolated tenant that it does not name
+            waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(whole(call.store))}
+            reply.problems.extend(
+                f"volumes of tenant {each} wait too; run `fairway volume restore --all --tenant {each}`"
+                for each in sorted(waiting & call.access.hidden)
+            )
+        return reply
+
+    async def _find(
+        self,
+        call: Call,
+        volume: Volume,
+        request: messages.ListBackupsRequest | messages.RestoreVolumeRequest,
+        listed: dict[str, list[BackupSnapshot] | Refused],
+        slots: bool = False,
+    ) -> tuple[list[BackupSnapshot], list[str]]:
+        """Its backups, oldest first, and the targets that were asked. Before a volume that lacks its data is said to
+        have none, all targets are. `listed` keeps their answers, so that a silent one is waited for once."""
+        from daemon.operations.backup.data.restore_plan import lacks_data
+
+        async def at(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
+            found: list[BackupSnapshot] = []
+            for name in names:
+                if name not in listed:
+                    try:
+                        listed[name] = await self._snapshots(call, find_target(call.store, name))
+                    except Refused as refused:
+                        listed[name] = refused
+                if isinstance(answer := listed[name], Refused):
+                    choice = "; --from asks one target alone" if names[1:] else ""
+                    raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
+                found += answer
+            unique = sorted({each.id: each for each in found}.values(), key=lambda each: each.unix_ms)
+            return _of_volume(call, unique, volume, request.cluster, slots), names
+
+        searched = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
+        if searched and not (volume.backup.target or volume.backup_status.good.snapshot.target):
+            return await at(searched)
+        found, asked = await at(_likely_targets(call, volume, request.target))
+        return await at(searched) if searched and not found else (found, asked)
+
+    async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
+        with reaching(target.meta.name):
+            async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
+                found = await self._open(host_access(call.identity, target)).snapshots()
+        for each in found:
+            each.target = target.meta.name
+        mark_damaged(found, target)
+        return found
+
+
+async def _to_restore(call: Call, named: str) -> list[Volume]:
+    """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost. So
+    it does after a service was scaled down, until its tasks have stopped."""
+    from daemon.operations.backup.data.restore_plan import is_undecided, waiting_volumes
+
+    store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
+    while True:
+        nodes = store.table(Node).by_id()
+        volumes = [*runs_plan.with_slots(store, _named(call, named))] if named else waiting_volumes(store)
+        changing = any(is_undecided(each, nodes) or is_being_released(store, each) for each in volumes)
+        if trio.current_time() > until_s or not changing:
+            return volumes
+        await trio.sleep(WAIT_S)
+
+
+def _named(call: Call, text: str) -> Volume:
+    """A volume that is gone has backups too. Raises Refused where the caller may not have its data."""
+    try:
+        volume = find_volume(call.store, text)
+    except Refused as refused:
+        if refused.kind is not Kind.NOT_FOUND:
+            raise
+        app, _, name = text.rpartition("/")
+        volume = Volume(meta=Meta(name=name, tenant=call.tenant), app=app)
+    check_action(call.access, [volume])
+    return volume
+
+
+def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
+    """After a change of its target, its newest backup may be at either: a restored state does not know which."""
+    own = _target_of(call, volume, named).meta.name
+    last = {each.backup_status.good.snapshot.target for each in runs_plan.with_slots(call.store, volume)}
+    return [own] if named else sorted({own} | last.intersection(usable_targets(call.store, tenant_of(volume))))
+
+
+def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
+    """By default where its backups go, or the only one there is."""
+    name = named or volume.backup.target or volume.backup_status.good.snapshot.target
+    if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
+        with contextlib.suppress(Refused):
+            return find_target(call.store, known[0].meta.name, tenant_of(volume))
+    if not name:
+        gone = "" if volume.meta.id else " does not exist, and"
+        raise Refused(f"volume {full_name(volume)}{gone} has no backup target; name one with --from", Kind.NOT_FOUND)
+    return find_target(call.store, name, tenant_of(volume))
+
+
+def _of_volume(
+    call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
+) -> list[BackupSnapshot]:
+    """Limited callers get none of another cluster or history, nor of an earlier tenant of the same name."""
+    name, tenant, own_id = full_name(volume), tenant_of(volume), call.identity.cluster_id
+
+    def is_its(each: BackupSnapshot) -> bool:
+        stem, _, slot = each.volume.rpartition(".")
+        return each.tenant == tenant and (each.volume == name or (slots and stem == name and slot.isdecimal()))
+
+    found = [deepcopy(each) for each in snapshots if is_its(each)]
+    mark_foreign(found, own_cluster(call.store))
+    for each in runs_plan.with_slots(call.store, volume):
+        annotate(found, each.backup_status)
+        mark_earlier(found, each, own_cluster(call.store))
+    own = [each for each in found if each.cluster_id == own_id]
+    if not call.access.rights.is_admin:
+        if cluster:
+            raise Refused("only an admin of the cluster may use the backups of another cluster", Kind.DENIED)
+        return [each for each in own if not (each.foreign or predates_tenant(call.store, tenant, each.unix_ms))]
+    if found and not own and not cluster:
+        others = names_text(sorted({f"{each.cluster_name} ({each.cluster_id})" for each in found}), "clusters")
+        raise Refused(f"the backups of volume {name} are of {others}; choose one with --cluster", Kind.NOT_FOUND)
+    return of_cluster(found, cluster) if cluster else own
+
+
+async def _unable_hosts(call: Call, access: BackupAccess) -> list[str]:
+    """Asks the voters, which have its secrets anyway. A folder needs none, so other hosts are asked for that too."""
+    folder = is_folder(access.repository)
+    request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
+    ready = (each for each in call.store.table(Node) if each.state == NODE_STATE_READY and (folder or each.voter))
+    unable: dict[str, list[str]] = {}
+
+    async def ask(node: Node) -> None:
+        try:
+            await call.pass_on(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
+        except (Refused, grpc.aio.AioRpcError) as error:
+            why = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
+            unable.setdefault(why or "no answer", []).append(node.meta.name)
+
+    async with trio.open_nursery() as nursery:
+        for node in sorted(ready, key=lambda each: not each.voter)[:HOSTS_CHECKED_MAX]:
+            if node.meta.id != call.identity.node_id:
+                nursery.start_soon(ask, node)
+    return [
+        f"backups will fail on {names_text(sorted(names), 'hosts')}: {why}" for why, names in sorted(unable.items())
+    ]

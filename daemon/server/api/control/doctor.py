@@ -1,0 +1,41 @@
+"""The control API's methods that say how the cluster is: answered by any voter, with or without a majority."""
+
+from __future__ import annotations
+
+import grpc
+
+from daemon.access.call import Call
+from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, Consultation, why
+from daemon.monitoring.doctor.trace.tracer import Tracing
+from daemon.node.errors import Kind, Refused
+from daemon.state import lookup
+from proto import doctor_pb2 as messages
+from proto.process.grpc_trio import call as answered
+
+
+class ControlDoctor:
+    """Runs on any voter."""
+
+    def __init__(self, own: HostDoctor) -> None:
+        self._own = own
+
+    async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
+        return await Consultation(call, self._own).ask(request.hosts_max)
+
+    async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
+        return await Tracing(call, self._own, call.access.sees_hosts).trace(request)
+
+    async def read_metrics(self, request: messages.ReadMetricsRequest, call: Call) -> messages.ReadMetricsReply:
+        if not request.node:
+            return await self._own.read_metrics()
+        node = lookup.find_node(call.store, request.node)
+        if node.meta.id == call.identity.node_id:
+            return await self._own.read_metrics()
+        stub = call.peers.host(node.meta.id, node.address, node.api_port)
+        try:
+            return await answered(stub.ReadMetrics(messages.ReadMetricsRequest(), timeout=HOST_S_MAX))  # type: ignore[arg-type]
+        except grpc.aio.AioRpcError as error:
+            raise Refused(
+                f"read the metrics of {node.meta.name}: the host {why(node, error)}", Kind.UNAVAILABLE
+            ) from error

@@ -1,0 +1,56 @@
+"""The control API's stream of events."""
+
+from __future__ import annotations
+
+import math
+
+import trio
+
+from daemon.access.call import Call
+from daemon.access.history import may_see_event
+from daemon.monitoring.events.archive import EventArchive
+from daemon.monitoring.events.filter import EventFilter, Place
+from daemon.monitoring.events.log import EVENTS_MAX
+from daemon.monitoring.summaries.histories import events_of_caller, newest_events
+from daemon.node.rpc.service import Send
+from proto.control_pb2 import ListEventsRequest
+from proto.process import clock
+
+_LAST_POSITION = 1 << 32
+
+
+class ControlEvents:
+    """Runs on the leader."""
+
+    def __init__(self, archive: EventArchive) -> None:
+        self._archive = archive
+
+    async def list_events(self, request: ListEventsRequest, call: Call, send: Send) -> None:
+        archive, until_unix_ms = self._archive, request.until_unix_ms
+        asked = EventFilter(app=request.app, since_unix_ms=request.since_unix_ms, until_unix_ms=until_unix_ms)
+        await archive.catch_up()
+        start: Place | None = None
+        if not request.since_unix_ms:
+            start = archive.revision, _LAST_POSITION
+            newest, _ = await newest_events(archive, call.store, call.access_now(), asked, EVENTS_MAX, start)
+            for _, event in reversed(newest):
+                await send(event)
+        while request.since_unix_ms or request.follow:
+            changed, revision = archive.changed, archive.revision
+            events, rest = await archive.read(events_of_caller(call.access_now(), asked), start, archive.READ_MAX)
+            access = call.access_now()
+            for place, event in events:
+                start = place
+                if may_see_event(call.store, access, event):
+                    await send(event)
+            if rest is not None:
+                start = rest
+                await call.meter.pay()
+                continue
+            left_s = (until_unix_ms - clock.unix_ms()) / 1000 if until_unix_ms > 0 else math.inf
+            if not request.follow or left_s < 0:
+                return
+            start = max(start or (0, 0), (revision, _LAST_POSITION))
+            with trio.move_on_after(left_s + 0.001):
+                await changed.wait()
+            await archive.catch_up()

@@ -1,0 +1,62 @@
+"""The control API's methods about what is on the hosts' disks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from daemon.access.call import Call
+from daemon.node.rpc.fan_out import ask_each
+from daemon.state import lookup
+from proto import garbage_pb2 as messages
+from proto import objects_pb2 as objects
+from proto.host_pb2_grpc import HostStub
+from proto.process.grpc_trio import call as answered
+from spec.words import in_tenant
+
+SPACE_S_MAX = 20.0
+COLLECT_S_MAX = 300.0
+
+
+class ControlGarbage:
+    """Runs on the leader."""
+
+    async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
+        passed = messages.ReadSpaceRequest(items=request.items)
+        hosts, silent = await self._ask(call, request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
+        for item in (item for host in hosts for item in host.items if item.kind == "volume"):
+            if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts know no tenant of a folder
+                item.name = in_tenant(item.name, volume.meta.tenant)
+        return messages.ReadSpaceReply(hosts=hosts, silent=silent)
+
+    async def collect_garbage(
+        self, request: messages.CollectGarbageRequest, call: Call
+    ) -> messages.CollectGarbageReply:
+        await call.audit()
+        passed = messages.CollectGarbageRequest(plan_only=request.plan_only, logs=request.logs, volumes=request.volumes)
+        hosts, silent = await self._ask(
+            call, request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX)
+        )
+        return messages.CollectGarbageReply(hosts=hosts, silent=silent)
+
+    async def _ask(
+        self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
+    ) -> tuple[list[Any], list[str]]:
+        """The hosts' answers; who did not answer, and why. Raises Refused where a name is nobody's."""
+        store = await call.current_store()
+        nodes = [lookup.find_node(store, name) for name in names] or list(store.table(objects.Node))
+        answers: list[Any] = []
+        silent: list[str] = []
+
+        async def one(node: objects.Node) -> None:
+            try:
+                answer = await answered(ask(call.host(call.node(node.meta.id))))
+                answer.node = node.meta.name
+                answers.append(answer)
+            except Exception as error:
+                details = getattr(error, "details", None)  # of gRPC's
+                words = (details() if callable(details) else "") or str(error)
+                silent.append(f"{node.meta.name}: {words}")
+
+        await ask_each({node.meta.id: node for node in nodes}.values(), one)
+        return sorted(answers, key=lambda answer: answer.node), sorted(silent)

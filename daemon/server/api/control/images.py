@@ -1,0 +1,165 @@
+"""The control API's methods about images."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from pathlib import Path
+from typing import IO
+
+import trio
+
+from daemon.access.call import Call
+from daemon.access.images import importer_of, readable_config
+from daemon.leader.writer import Plan
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Receive, Send
+from daemon.node.runtime_failures import refused
+from daemon.state.images import SHARED
+from daemon.workloads.images.plan import (
+    Arrived,
+    one_matching,
+    plan_arrival,
+    plan_prune,
+    plan_removal,
+    plan_tag,
+    users_of,
+)
+from daemon.workloads.images.pulls import ImagePulls, Progress
+from daemon.workloads.images.transfer_limits import UPLOADS, Reservation
+from daemon.workloads.images.updates import ImageUpdates
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
+from proto.image_updates_pb2 import CheckImagesRequest
+from runtime.errors import RuntimeFailure
+from runtime.images.store import Gate, ImageStore
+from runtime.model import LoadedImage
+
+ARCHIVE_BYTES_MAX = 64 << 30
+PROGRESS_INTERVAL_S = 0.2
+
+
+class ControlImageUpdates:
+    def __init__(self, updates: ImageUpdates) -> None:
+        self._updates = updates
+
+    async def check_images(self, request: CheckImagesRequest, call: Call, send: Send) -> None:
+        store = await call.current_store()
+        services = [
+            each for each in store.table(objects.Service) if request.app in ("", each.app) and not each.removing
+        ]
+        if request.app and not services:
+            raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
+        for update in await self._updates.check(services, importer_of(call.access).limited):
+            await send(update)
+
+
+class ControlImages:
+    """Runs on the leader; an image is loaded or pulled there, and the other hosts fetch it from it."""
+
+    def __init__(self, images: ImageStore, loaded: Callable[[], None], pulls: ImagePulls) -> None:
+        self._images = images
+        self._pulls = pulls
+        self._loaded = loaded
+
+    async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
+        importer, intake, node_id = importer_of(call.access), self._pulls.intake, call.identity.node_id
+
+        def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
+            return lambda store, _now, new_id: plan_arrival(store, importer, map(Arrived, images), node_id, new_id)
+
+        async def admit(images: Sequence[LoadedImage]) -> None:
+            await call.dry_run(arrival(images))
+
+        try:
+            async with intake.turn(UPLOADS, importer) as reservation:
+                with tempfile.NamedTemporaryFile(dir=intake.folder, prefix="load-", suffix=".tar") as file:
+                    name = await _receive_archive(receive, file, reservation)
+                    gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
+                    images = await self._images.load_archive(Path(file.name), name or None, gate)
+                stored, _ = await call.commit(arrival(images))
+        except RuntimeFailure as error:
+            raise refused(error) from error
+        except OSError as error:
+            raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
+        self._loaded()
+        known = call.store.table(objects.Image)
+        return control.LoadImageReply(images=[known.get(image.meta.id) or image for image in stored])
+
+    async def list_images(self, request: control.ListImagesRequest, call: Call) -> control.ListImagesReply:
+        store = await call.current_store()
+        images = sorted(store.table(objects.Image), key=lambda image: image.meta.name)
+        images = [image for image in images if request.all or not is_project_files(image.meta.name)]
+        return control.ListImagesReply(images=images, node_count=len(store.table(objects.Node)))
+
+    async def remove_image(self, request: control.RemoveImageRequest, call: Call) -> control.RemoveImageReply:
+        removed, _ = await call.commit(lambda store, _now, _id: plan_removal(store, importer_of(call.access), request))
+        return control.RemoveImageReply(removed=removed)
+
+    async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
+        """Ends with the caller, unless another one waits for the same image."""
+        progress, ended = Progress(), trio.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_tell, progress, send, ended)
+            image, present = await self._pulls.pull(
+                importer_of(call.access), call, request.image, request.refresh, progress
+            )
+            ended.set()
+        await send(
+            control.PullImageReply(
+                layers=progress.layers,
+                image_id=image.meta.id,
+                manifest_digest=image.manifest_digest,
+                present=present,
+                name=image.meta.name,
+            )
+        )
+
+    async def inspect_image(self, request: control.InspectImageRequest, call: Call) -> control.InspectImageReply:
+        store = await call.current_store()
+        image = one_matching(store.table(objects.Image), request.image)
+        reply = control.InspectImageReply(image=image, services=users_of(store, image))
+        with contextlib.suppress(RuntimeFailure):  # where this host does not hold it yet
+            reply.manifest, config = await self._images.documents(image.manifest_digest)
+            reply.config = readable_config(call.access, image, config)
+        return reply
+
+    async def tag_image(self, request: control.TagImageRequest, call: Call) -> control.TagImageReply:
+        image, _ = await call.commit(
+            lambda store, _now, new_id: plan_tag(store, importer_of(call.access), request, new_id)
+        )
+        return control.TagImageReply(image=image)
+
+    async def prune_images(self, request: control.PruneImagesRequest, call: Call) -> control.PruneImagesReply:
+        reply, _ = await call.commit(lambda store, now, _id: plan_prune(store, importer_of(call.access), request, now))
+        return reply
+
+
+async def _receive_archive(receive: Receive, file: IO[bytes], reservation: Reservation) -> str:
+    """Returns the name that the caller gives the image."""
+    name, size_bytes = "", 0
+    while (message := await receive()) is not None:
+        name = name or message.name
+        size_bytes += len(message.data)
+        if size_bytes > ARCHIVE_BYTES_MAX:
+            raise Refused(f"the archive is larger than {ARCHIVE_BYTES_MAX >> 30} GiB", Kind.EXHAUSTED)
+        reservation.grow_to(size_bytes)
+        await trio.to_thread.run_sync(file.write, message.data)
+    await trio.to_thread.run_sync(file.flush)
+    if size_bytes == 0:
+        raise Refused("the archive is empty")
+    return name
+
+
+async def _tell(progress: Progress, send: Send, ended: trio.Event) -> None:
+    before: list[control.LayerProgress] = []
+    while True:
+        with trio.move_on_after(PROGRESS_INTERVAL_S):
+            await ended.wait()
+            return
+        if progress.layers != before:
+            before = deepcopy(progress.layers)
+            await send(control.PullImageReply(layers=before))

@@ -1,0 +1,111 @@
+"""The control API's methods about maintenance runs and their schedules. `Inspect` lists both."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from daemon.access.call import Call
+from daemon.node.errors import Refused
+from daemon.node.identity.field_sealing import seal_fields
+from daemon.node.ids import id_of, new_id
+from daemon.operations.maintenance.controller import ANSWER_S_MAX, commit_draft, consensus_of
+from daemon.operations.maintenance.runs import chosen_nodes, create_run, steer
+from daemon.operations.maintenance.safety import host_obstacles
+from daemon.operations.maintenance.schedules import remove_schedule, set_schedule
+from daemon.operations.upgrade.admission import admit_package
+from daemon.state.disconnected import cut_off_hosts
+from daemon.state.draft import Draft
+from proto import maintenance_pb2 as maintenance
+from proto import objects_pb2 as objects
+from proto.process import clock
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.view import whole
+from spec.maintenance.runs import run_problems, schedule_problems
+
+
+class ControlMaintenance:
+    """Runs on the leader."""
+
+    async def start_maintenance(
+        self, request: maintenance.StartMaintenanceRequest, call: Call
+    ) -> maintenance.StartMaintenanceReply:
+        if problems := run_problems(request.spec, request.script):
+            raise Refused("; ".join(problems))
+        nodes = chosen_nodes(await call.current_store(), request.spec)
+        if request.spec.HasField("package"):
+            admit_package(call.store, request.spec.package, dry_run=request.dry_run)
+        reply = maintenance.StartMaintenanceReply(hosts=await self._forecasts(call, nodes, request.spec))
+        run_id = id_of(request.request_id) if request.request_id else new_id()
+
+        def start(draft: Draft) -> maintenance.Maintenance:
+            run = draft.get(maintenance.Maintenance, run_id)  # the answer to the first try may have been lost
+            if run is None:
+                run = create_run(draft, run_id, request.spec, nodes, call.actor)
+                run.sealed_script = request.script
+                seal_fields(call.identity, run)
+            return without_secrets(run)
+
+        if nodes and not request.dry_run:
+            reply.run.CopyFrom(await commit_draft(call, start, call))
+        return reply
+
+    async def _forecasts(
+        self, call: Call, chosen: Sequence[objects.Node], spec: maintenance.MaintenanceSpec
+    ) -> list[maintenance.HostForecast]:
+        from daemon.operations.maintenance.forecast import Forecast, Forecaster  # loads NumPy, which only leaders need
+
+        store = Store()  # a copy: the leader goes on working between hosts
+        store.take_over(whole(call.store).tables(), (), call.store.revision)
+        nodes = {node.meta.id: node for node in store.table(objects.Node)}
+        forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), consensus_of(call.member.status())
+        found, cut_off = [], cut_off_hosts(store)
+        for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
+            forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)
+            found.append(
+                maintenance.HostForecast(
+                    name=node.meta.name,
+                    moved_count=forecast.moved_count,
+                    interruptions=forecast.interruptions,
+                    obstacles=[
+                        each.words
+                        for each in (*host_obstacles(node, spec, nodes, consensus, (), cut_off), *forecast.obstacles)
+                    ],
+                )
+            )
+            await trio.lowlevel.checkpoint()
+        return found
+
+    async def steer_maintenance(
+        self, request: maintenance.SteerMaintenanceRequest, call: Call
+    ) -> maintenance.SteerMaintenanceReply:
+        run = await commit_draft(call, lambda draft: steer(draft, request, call.actor), call)
+        return maintenance.SteerMaintenanceReply(run=without_secrets(run))
+
+    async def read_maintenance_log(
+        self, request: maintenance.ReadMaintenanceLogRequest, call: Call
+    ) -> maintenance.ReadMaintenanceLogReply:
+        if call.store.get(objects.Node, request.node_id) is None:
+            raise Refused("the host has left the cluster, and its output with it")
+        await call.audit()
+        reply: maintenance.ReadMaintenanceLogReply = await call.pass_on(
+            request.node_id, "ReadMaintenanceLog", request, timeout=ANSWER_S_MAX
+        )
+        return reply
+
+    async def set_schedule(self, request: maintenance.SetScheduleRequest, call: Call) -> maintenance.SetScheduleReply:
+        schedule = request.schedule
+        if problems := schedule_problems(schedule):
+            raise Refused("; ".join(problems))
+        schedule.meta.CopyFrom(objects.Meta(id=new_id(), name=schedule.meta.name, tenant="default", format=1))
+        seal_fields(call.identity, schedule)
+        await commit_draft(call, lambda draft: set_schedule(draft, schedule), call)
+        return maintenance.SetScheduleReply(schedule=without_secrets(schedule))
+
+    async def remove_schedule(
+        self, request: maintenance.RemoveScheduleRequest, call: Call
+    ) -> maintenance.RemoveScheduleReply:
+        await commit_draft(call, lambda draft: remove_schedule(draft, request.name), call)
+        return maintenance.RemoveScheduleReply()

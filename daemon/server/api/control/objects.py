@@ -1,0 +1,107 @@
+"""The control API's methods about stored kinds that are nothing but their fields (spec/forms.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from daemon.access.call import Call
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.field_sealing import seal_fields
+from daemon.node.ids import new_id
+from daemon.state import lookup
+from daemon.state.level import require_level
+from daemon.state.webhooks import plan_webhook
+from daemon.workloads.commands.cluster_address import check_new_address
+from proto import control_pb2 as control
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.http_pb2 import Fault
+from proto.webhooks_pb2 import Webhook
+from raft.features import ACCESS_LEVEL
+from raft.schema import Kind as StoredKind
+from raft.schema import kind_of_table, without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
+from spec.forms import form_of
+from spec.stored import STORED, Stored, with_article
+
+OBJECTS_MAX = 200  # of one kind
+
+
+class ControlObjects:
+    """Runs on the leader."""
+
+    async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
+        """What is secret is sealed before anything else is done with it."""
+        given = [(field.name, each) for field, values in request.object.ListFields() for each in values]
+        row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
+        if row is None:
+            raise Refused(f"one object is needed, of {_words()}")
+        made: Any = given[0][1]
+        form = form_of(row.form)
+        if problems := form.problems(made):
+            raise Refused(f"{row.word} {made.meta.name}: {'; '.join(map(str, problems))}")
+        form.settle(made)
+        if isinstance(made, Webhook):
+            made.confined = call.is_for_tenant
+        made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
+        seal_fields(call.identity, made)
+        await call.change(lambda store: plan_create(store, row, made))
+        reply = control.CreateObjectReply()
+        getattr(reply.object, row.plural).append(without_secrets(made))
+        return reply
+
+    async def remove_object(self, request: control.RemoveObjectRequest, call: Call) -> control.RemoveObjectReply:
+        row = next((row for row in STORED if row.form and row.word == request.kind), None)
+        if row is None:
+            raise Refused(f"{request.kind!r} is not one of {_words()}")
+        await call.change(lambda store: plan_remove(store, row, request.name))
+        return control.RemoveObjectReply()
+
+
+def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
+    """Raises Refused: CONFLICT, EXHAUSTED."""
+    table: list[Any] = list(store.table(_kind(row).message))
+    if any(each.meta.name == made.meta.name for each in table):
+        raise Refused(f"there is {with_article(row.word)} {made.meta.name} already; remove it first", Kind.CONFLICT)
+    if not _has_own_limit(made) and sum(not _has_own_limit(each) for each in table) >= OBJECTS_MAX:
+        raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
+    if isinstance(made, Webhook):
+        return plan_webhook(store, made)
+    require_level(store, form_of(row.form).level(made), "these options")
+    if isinstance(made, ClusterAddress):
+        check_new_address(store, made)
+    if isinstance(made, Fault):
+        service = lookup.find_service(store, made.service)
+        if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
+            raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
+        made.service_id, made.app = service.meta.id, service.app
+        if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
+            return TransactionBuilder().needs(ACCESS_LEVEL).create(made)
+    return TransactionBuilder().create(made)
+
+
+def plan_remove(store: Store, row: Stored, name: str) -> TransactionBuilder:
+    """Raises Refused (NOT_FOUND)."""
+    table: Iterable[Any] = store.table(_kind(row).message)
+    found = [each for each in table if name in (each.meta.name, each.meta.id)]
+    if len(found) > 1:
+        raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
+    if found:
+        return TransactionBuilder().delete(found[0])
+    raise Refused(f"there is no {row.word} {name!r}; `{row.ls}` lists them", Kind.NOT_FOUND)
+
+
+def _has_own_limit(stored: Any) -> bool:
+    return isinstance(stored, Webhook) and stored.confined
+
+
+def _kind(row: Stored) -> StoredKind:
+    kind = kind_of_table(row.plural)
+    assert kind is not None, row.plural
+    return kind
+
+
+def _words() -> str:
+    return ", ".join(row.word for row in STORED if row.form)

@@ -1,0 +1,95 @@
+"""The control API's methods about identity providers and their rules."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.access.accounts import grant_warnings
+from daemon.access.call import Call
+from daemon.access.level import require_access_level
+from daemon.access.oidc import providers as plan
+from daemon.access.oidc.http import Web
+from daemon.access.oidc.issuer import Issuer
+from daemon.access.oidc.links import link_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.sealing import new_key
+from daemon.node.ids import new_id
+from proto import objects_pb2 as objects
+from proto import oidc_api_pb2 as api
+from proto.oidc_pb2 import OidcProvider
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+class ControlOidc:
+    """Runs on the leader."""
+
+    def __init__(self, web: Web) -> None:
+        self._web = web
+
+    async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
+        store, name = await call.current_store(), request.provider.meta.name
+        require_access_level(store, "identity providers")
+        before = plan.find_provider(store, name) if request.update else None
+        request.provider.sealed_session_key = new_key()
+        if before is None:
+            plan.check_new_provider(store, name)
+            provider = request.provider
+            provider.meta.CopyFrom(objects.Meta(id=new_id(), name=name, format=1))
+        else:
+            opened = deepcopy(before)
+            opened.sealed_client_secret = opened_field(call.identity, before, "sealed_client_secret")
+            opened.sealed_session_key = opened_field(call.identity, before, "sealed_session_key")
+            provider = plan.updated(opened, request.provider, request.update)
+        plan.complete(provider, call.identity.cluster_id)
+        if not request.skip_check:
+            try:
+                await Issuer(provider, "", self._web).check()
+            except Refused as refused:
+                raise Refused(f"{refused.message}. --no-check stores it anyway", Kind.NOT_POSSIBLE) from refused
+
+        def stored(store: Store) -> TransactionBuilder:
+            if before is None:
+                plan.check_new_provider(store, name)
+            elif plan.find_provider(store, name) != before:
+                raise Refused(f"provider {name} was changed meanwhile; try again", Kind.CONFLICT)
+            sealed = deepcopy(provider)
+            seal_fields(call.identity, sealed)
+            return TransactionBuilder().put(sealed)
+
+        await call.change(stored)
+        return _view(call, plan.find_provider(call.store, name))
+
+    async def list_providers(self, request: api.ListProvidersRequest, call: Call) -> api.ListProvidersReply:
+        store = await call.current_store()
+        providers = [plan.find_provider(store, request.name)] if request.name else store.table(OidcProvider)
+        views = [_view(call, each) for each in sorted(providers, key=lambda each: each.meta.name)]
+        return api.ListProvidersReply(providers=views)
+
+    async def remove_provider(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
+        names, _ = await call.commit(lambda store, _now, _id: plan.plan_remove_provider(store, request.name))
+        return api.RemoveOidcReply(accounts=names)
+
+    async def create_rule(self, request: api.CreateRuleRequest, call: Call) -> api.CreateRuleReply:
+        rule = request.rule
+        rule.meta.CopyFrom(objects.Meta(id=new_id(), name=rule.meta.name, format=1))
+        rule.repository, rule.grant.rule_id = rule.repository.lower(), ""
+        warnings, _ = await call.commit(
+            lambda store, _now, _id: (plan.plan_create_rule(store, rule), grant_warnings(store, rule.grant))
+        )
+        return api.CreateRuleReply(rule=rule, warnings=warnings)
+
+    async def remove_rule(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
+        names, _ = await call.commit(lambda store, now, _id: plan.plan_remove_rule(store, request.name, now))
+        return api.RemoveOidcReply(accounts=names)
+
+
+def _view(call: Call, provider: OidcProvider) -> api.ProviderView:
+    return api.ProviderView(
+        provider=without_secrets(provider),
+        rules=plan.rules_of(call.store, provider),
+        link=link_of(call.store, call.identity, provider),
+        has_client_secret=bool(provider.sealed_client_secret),
+    )

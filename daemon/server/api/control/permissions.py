@@ -1,0 +1,28 @@
+"""The control API's methods about what tasks may ask of hosts."""
+
+from __future__ import annotations
+
+from daemon.access.call import Call
+from daemon.workloads.commands.own_folders import mount_warnings
+from daemon.workloads.commands.permissions import delegation_warnings, permission_views, plan_allow, plan_disallow
+from proto import control_pb2 as control
+
+
+class ControlPermissions:
+    """Runs on the leader."""
+
+    async def allow(self, request: control.AllowRequest, call: Call) -> control.AllowReply:
+        permission = await call.apply(
+            lambda store, now, _id: plan_allow(store, request, call.actor, now, call.caller.tenant)
+        )
+        return control.AllowReply(
+            permission=permission, warnings=[*mount_warnings(permission, call.config), *delegation_warnings(permission)]
+        )
+
+    async def list_permissions(
+        self, _request: control.ListPermissionsRequest, call: Call
+    ) -> control.ListPermissionsReply:
+        return control.ListPermissionsReply(permissions=permission_views(await call.current_store()))
+
+    async def disallow(self, request: control.DisallowRequest, call: Call) -> control.DisallowReply:
+        return await call.apply(lambda store, _now, _id: plan_disallow(store, request, call.caller.tenant))

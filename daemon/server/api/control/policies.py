@@ -1,0 +1,70 @@
+"""The control API's methods about policies."""
+
+from __future__ import annotations
+
+import grpc
+
+from daemon.access.call import Call
+from daemon.leader.writer import swapped
+from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.network.policies.evaluation import answer_test
+from daemon.network.policies.listing import add_counts, policy_views
+from daemon.node.errors import Refused
+from daemon.node.rpc.fan_out import ask_each
+from daemon.workloads.commands.policies import plan_apply_policies, plan_remove_policy
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.host_pb2 import ReadPolicyCountsReply, ReadPolicyCountsRequest
+from proto.process.grpc_trio import call as answered
+
+HOST_S_MAX = 3.0
+
+
+class ControlPolicies:
+    """Runs on the leader."""
+
+    def __init__(self, own: HostDoctor) -> None:
+        self._own = own
+
+    async def apply_policies(self, request: control.ApplyPoliciesRequest, call: Call) -> control.ApplyPoliciesReply:
+        if len(named := {policy.meta.tenant for policy in request.policies}) == 1:
+            call = call.in_tenant(named.pop())
+        for policy in request.policies:
+            policy.meta.tenant = policy.meta.tenant or call.tenant
+        if request.plan_only:
+            return await call.dry_run(
+                lambda store, _now, make_id: swapped(plan_apply_policies(store, request, make_id))
+            )
+        return await call.apply(lambda store, _now, make_id: plan_apply_policies(store, request, make_id))
+
+    async def remove_policy(self, request: control.RemovePolicyRequest, call: Call) -> control.RemovePolicyReply:
+        policy = await call.apply(lambda store, _now, _id: plan_remove_policy(store, request.policy))
+        return control.RemovePolicyReply(policy=policy)
+
+    async def test_policy(self, request: control.TestPolicyRequest, call: Call) -> control.TestPolicyReply:
+        return answer_test(await call.current_store(), request)
+
+    async def list_policies(self, request: control.ListPoliciesRequest, call: Call) -> control.ListPoliciesReply:
+        store = await call.current_store()
+        views = policy_views(store, request.policy)
+        silent: list[str] = []
+        if request.counts:
+            replies: list[ReadPolicyCountsReply] = []
+            await ask_each(list(store.table(objects.Node)), lambda node: self._ask(call, node, replies, silent))
+            add_counts(store, views, replies)
+        return control.ListPoliciesReply(policies=views, silent=sorted(silent))
+
+    async def _ask(
+        self, call: Call, node: objects.Node, replies: list[ReadPolicyCountsReply], silent: list[str]
+    ) -> None:
+        try:
+            if node.meta.id == call.identity.node_id:
+                replies.append(await self._own.read_policy_counts())
+                return
+            if node.state == objects.NODE_STATE_DOWN:
+                silent.append(node.meta.name)
+                return
+            asked = call.host(node).ReadPolicyCounts(ReadPolicyCountsRequest(), timeout=HOST_S_MAX)
+            replies.append(await answered(asked))  # type: ignore[arg-type]
+        except (grpc.aio.AioRpcError, Refused):
+            silent.append(node.meta.name)

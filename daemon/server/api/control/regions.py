@@ -1,0 +1,146 @@
+"""The control API's methods about regions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import trio
+
+from daemon.access.call import Call
+from daemon.access.revocations import revocation_key
+from daemon.network.regions import pairing
+from daemon.network.regions.controller import Exchange
+from daemon.network.regions.credentials import key_for, seal_tickets, tickets_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from proto import regions_api_pb2 as api
+from proto.accounts_api_pb2 import Ticket
+from proto.accounts_pb2 import Account
+from proto.objects_pb2 import Meta
+from proto.process import clock
+from proto.regions_pb2 import Region, RegionTickets
+from proto.rules.metadata import EXPIRED, REVOKED
+from proto.rules.roles import Verb
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import whole
+
+CONFIRM_S_MAX = 12.0  # until the inviting region has answered
+CALL_BACK_S_MAX = 6.0  # until it has reached this one
+
+_ASK_AGAIN = "ask for a new one from `fairway region invite`"
+_TOKEN_PROBLEMS = {
+    EXPIRED: f"the token has expired; {_ASK_AGAIN}",
+    REVOKED: f"the token was withdrawn, or its pairing was removed; {_ASK_AGAIN}",
+}
+
+
+class ControlRegions:
+    def __init__(self, exchange: Exchange) -> None:
+        self._exchange = exchange
+
+    async def invite_region(self, request: api.InviteRegionRequest, call: Call) -> api.InviteRegionReply:
+        return await call.apply(lambda store, now, _id: pairing.plan_invite(store, request, call.actor, now))
+
+    async def join_region(self, request: api.JoinRegionRequest, call: Call) -> api.RegionReply:
+        ticket, store = pairing.read_token(request.token), await call.current_store()
+        begun = store.table(Region).unique("cluster", ticket.cluster_id)
+        if begun and begun.state == Region.STATE_PAIRING and tickets_of(call.identity, begun).ticket == ticket:
+            reply = api.RegionReply(region=begun, own_name=cluster_of(store).region)
+        else:
+            reply = await self._begin(ticket, request.terms, call)
+        region_id, name = reply.region.meta.id, ticket.region
+        await _wait(
+            store, lambda: (store.get(Region, region_id) or Region()).state != Region.STATE_PAIRING, CONFIRM_S_MAX
+        )
+        region = pairing.find_region(store, name)
+        if region.state == Region.STATE_PAIRING:
+            problem = f"{name} has not confirmed the pairing yet ({region.problem or 'no answer'})"
+            raise Refused(
+                f"{problem}. This cluster keeps trying; `fairway region rm {name}` stops it", Kind.NOT_POSSIBLE
+            )
+        if region.state == Region.STATE_REFUSING:
+            await self._remove(name, call)
+            raise Refused(f"{name} refused: {region.problem}", Kind.NOT_POSSIBLE)
+
+        def has_called() -> bool:
+            return not (store.get(Account, region.account_id) or Account()).invitation_expires_unix_ms
+
+        if not await _wait(store, has_called, CALL_BACK_S_MAX):
+            reply.warnings.append(f"{name} has not reached this region yet; `fairway region ls` there says why")
+        reply.region.CopyFrom(without_secrets(region))
+        return reply
+
+    async def _begin(self, ticket: Ticket, terms: api.PairingTerms, call: Call) -> api.RegionReply:
+        """Stores nothing, and leaves the token unused, if this region would refuse the pairing."""
+        own = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
+        seal = partial(seal_tickets, call.identity)
+
+        def plan(store: Store, now_unix_ms: int, _id: object) -> tuple[api.RegionReply, TransactionBuilder]:
+            return pairing.plan_join(store, own, terms, call.actor, seal, now_unix_ms)
+
+        region = plan(call.store, clock.unix_ms(), None)[0].region
+        region.meta.id = ""  # it is not stored
+        try:
+            await self._exchange.links.connect(region, own)
+        except Refused as refused:
+            if refused.kind is not Kind.DENIED:
+                problem = f"cannot reach {ticket.region} at {refused.message}. Its API port and join port must be open"
+                raise Refused(f"{problem} to this region's voters", Kind.NOT_POSSIBLE) from None
+            used = f"the token was used by another cluster; look at `fairway region ls` in {ticket.region}"
+            raise Refused(_TOKEN_PROBLEMS.get(refused.code, used), Kind.NOT_POSSIBLE) from None
+        return await call.apply(plan)
+
+    async def update_region(self, request: api.UpdateRegionRequest, call: Call) -> api.RegionReply:
+        reply = await call.apply(lambda store, _now, _id: pairing.plan_update(store, request))
+        reply.region.CopyFrom(without_secrets(reply.region))
+        return reply
+
+    async def remove_region(self, request: api.RemoveRegionRequest, call: Call) -> api.RegionReply:
+        return await self._remove(request.name, call)
+
+    async def _remove(self, name: str, call: Call) -> api.RegionReply:
+        key = revocation_key(whole(call.store), call.identity)
+
+        def plan(store: Store, _now_unix_ms: int, _id: object) -> tuple[api.RegionReply, TransactionBuilder]:
+            region = pairing.find_region(store, name)
+            reply = api.RegionReply(region=without_secrets(region), own_name=cluster_of(store).region)
+            return reply, pairing.plan_remove(store, region, key)
+
+        return await call.apply(plan)
+
+    async def list_regions(self, _request: api.ListRegionsRequest, call: Call) -> api.ListRegionsReply:
+        store, rights = whole(await call.current_store()), call.access.rights
+        cluster = cluster_of(store)
+        reply = api.ListRegionsReply(name=cluster.region, cluster_id=cluster.meta.id, now_unix_ms=clock.unix_ms())
+        for region in sorted(store.table(Region), key=lambda each: each.meta.name):
+            reply.regions.append(without_secrets(region) if rights.has(Verb.VIEW) else _brief(region))
+            if rights.is_admin and (account := store.get(Account, region.account_id)) is not None:
+                reply.grants[region.meta.name].CopyFrom(api.RegionGrants(grants=account.grants))
+        return reply
+
+    async def exchange_reports(self, request: api.ExchangeReportsRequest, call: Call) -> api.ExchangeReportsReply:
+        peer = call.caller.peer
+        account = whole(call.store).get(Account, peer.name) if peer is not None and call.caller.has_account else None
+        if account is None or account.kind != Account.KIND_REGION:
+            raise Refused("this call is for the leaders of other regions", Kind.NOT_POSSIBLE)
+        return await self._exchange.answer(account.meta.id, request)
+
+
+def _brief(region: Region) -> Region:
+    return Region(
+        meta=Meta(id=region.meta.id, name=region.meta.name),
+        cluster_id=region.cluster_id,
+        state=region.state,
+        state_since_unix_ms=region.state_since_unix_ms,
+        round_trip_ms=region.round_trip_ms,
+    )
+
+
+async def _wait(store: Store, condition: Callable[[], bool], seconds_max: float) -> bool:
+    with trio.move_on_after(seconds_max):
+        while not condition():
+            await store.changed(store.revision)
+    return condition()

@@ -1,0 +1,46 @@
+"""The control API's methods about registries. A password is sealed before anything else is done with it, never told."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.access.call import Call
+from daemon.access.images import importer_of
+from daemon.node.identity.registry_sealing import sealed_password
+from daemon.workloads.images import registries
+from daemon.workloads.images.pulls import ImagePulls
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+class ControlRegistries:
+    """Runs on the leader, which is also what speaks with registries."""
+
+    def __init__(self, pulls: ImagePulls) -> None:
+        self._pulls = pulls
+
+    async def update_registry(self, request: control.UpdateRegistryRequest, call: Call) -> control.UpdateRegistryReply:
+        name = registries.checked_name(request.registry)
+        sealed = sealed_password(call.identity, name, request.login.password) if request.HasField("login") else b""
+
+        def plan(store: Store, _now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, objects.Registry]:
+            return registries.plan_update(store, call.tenant, request, sealed, new_id)
+
+        if sealed or request.credential_helper:
+            tried = await call.dry_run(plan)  # refuses before a helper runs as root
+            tried.sealed_password = sealed
+            await self._pulls.check(importer_of(call.access), tried)
+        registry, _ = await call.commit(plan)
+        return control.UpdateRegistryReply(registry=registry)
+
+    async def list_registries(self, _request: control.ListRegistriesRequest, call: Call) -> control.ListRegistriesReply:
+        store = await call.current_store()
+        found = sorted(store.table(objects.Registry), key=lambda registry: registry.meta.name)
+        return control.ListRegistriesReply(registries=[without_secrets(registry) for registry in found])
+
+    async def remove_registry(self, request: control.RemoveRegistryRequest, call: Call) -> control.RemoveRegistryReply:
+        await call.commit(lambda store, _now, _id: registries.plan_removal(store, call.tenant, request.registry))
+        return control.RemoveRegistryReply()

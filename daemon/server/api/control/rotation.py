@@ -1,0 +1,46 @@
+"""The control API's methods about rotations."""
+
+from __future__ import annotations
+
+from daemon.access.call import Call
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.certificates import PeerKind
+from daemon.operations.rotation.controller import RotationDriver, is_absent
+from daemon.operations.rotation.exposed import exposed
+from daemon.operations.rotation.plan import is_running, plan_start
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, StartRotationReply, StartRotationRequest
+from raft.view import whole
+
+
+class ControlRotation:
+    """Runs on the leader."""
+
+    def __init__(self, driver: RotationDriver) -> None:
+        self._driver = driver
+
+    async def start_rotation(self, request: StartRotationRequest, call: Call) -> StartRotationReply:
+        peer = call.caller.peer
+        operator = peer.name if peer is not None and peer.kind is PeerKind.OPERATOR else ""
+        await call.current_store()
+        return await call.apply(
+            lambda store, now, new_id: plan_start(whole(store), call.identity, request, operator, now, new_id)
+        )
+
+    async def get_rotation(self, request: GetRotationRequest, call: Call) -> GetRotationReply:
+        store, now_unix_ms = whole(await call.current_store()), clock.unix_ms()
+        rotation = cluster_of(store).rotation
+        reply = GetRotationReply(
+            rotation=rotation,
+            waiting_for=self._driver.waiting_for(),
+            absent_nodes=sorted(
+                node.meta.name
+                for node in store.table(objects.Node)
+                if (is_absent(node, rotation) if is_running(rotation) else node.state == objects.NODE_STATE_DOWN)
+            ),
+            cluster_id=call.identity.cluster_id,
+        )
+        if request.exposed:
+            reply.exposed.extend(exposed(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
+        return reply

@@ -1,0 +1,83 @@
+"""The control API's methods about HTTP routes."""
+
+from __future__ import annotations
+
+import grpc
+
+from daemon.access.call import Call
+from daemon.network.ingress.certificates import route_ca
+from daemon.network.ingress.certificates.plan import plan_retry
+from daemon.network.ingress.listing import is_served_by_others, list_routes
+from daemon.network.ingress.route_names import RouteNames
+from daemon.network.ingress.traffic import LOG_LINES_MAX
+from daemon.node.errors import Refused
+from daemon.node.rpc.fan_out import ask_each
+from daemon.server.web_page.plan import plan_web_page
+from proto import http_pb2 as http
+from proto import objects_pb2 as objects
+from proto.process.grpc_trio import call as answered
+from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCaReply
+from proto.web_page_pb2 import SetWebPageReply, SetWebPageRequest
+
+HOST_S_MAX = 5.0
+HOST_CHARACTERS_MAX = 253
+
+
+class ControlRoutes:
+    """Runs on the leader."""
+
+    async def list_routes(self, request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
+        store, host = await call.current_store(), request.test_host[:HOST_CHARACTERS_MAX]
+        return http.ListRoutesReply(
+            routes=list_routes(store, _names(call)), served_by_others=bool(host) and is_served_by_others(store, host)
+        )
+
+    async def get_route_ca(self, _request: GetRouteCaRequest, call: Call) -> RouteCaReply:
+        return route_ca.describe(await call.current_store())
+
+    async def rotate_route_ca(self, request: RotateRouteCaRequest, call: Call) -> RouteCaReply:
+        await call.commit(
+            lambda store, now, new_id: (route_ca.plan_rotation(store, call.identity, request, now, new_id), None)
+        )
+        return route_ca.describe(call.store)
+
+    async def retry_certificate(self, request: http.RetryCertificateRequest, call: Call) -> http.RetryCertificateReply:
+        await call.commit(lambda store, now, _id: (plan_retry(store, request, now), None))
+        return http.RetryCertificateReply()
+
+    async def set_web_page(self, request: SetWebPageRequest, call: Call) -> SetWebPageReply:
+        await call.change(lambda store: plan_web_page(store, request))
+        return SetWebPageReply()
+
+    async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
+        if request.log_lines > LOG_LINES_MAX:
+            raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
+        reply, names = http.ReadTrafficReply(), _names(call)
+        for_hosts = names.for_hosts(request)
+        sums: dict[tuple[str, ...], http.RouteTraffic] = {}
+        lines: list[tuple[str, str]] = []
+
+        async def ask(node: objects.Node) -> None:
+            try:
+                asked = call.host(call.node(node.meta.id)).ReadTraffic(for_hosts, timeout=HOST_S_MAX)
+                told: http.ReadTrafficReply = await answered(asked)  # type: ignore[arg-type]
+                timed = list(filter(None, map(names.line, told.log)))
+            except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
+                reply.silent.append(node.meta.name)
+                return
+            lines[:] = sorted(lines + timed)[-request.log_lines :]
+            for each in filter(None, map(names.flow, told.routes)):
+                if (total := sums.setdefault((each.service, each.route, each.caller), each)) is not each:
+                    total.requests_per_second += each.requests_per_second
+                    total.errors_per_second += each.errors_per_second
+                    for bound, count in each.within_ms.items():
+                        total.within_ms[bound] += count
+
+        await ask_each(list(call.store.table(objects.Node)), ask)
+        reply.routes.extend(sums[key] for key in sorted(sums))
+        reply.log.extend(line for _, line in lines)
+        return reply
+
+
+def _names(call: Call) -> RouteNames:
+    return RouteNames(call.store, call.tenant if call.access.confined else "")

@@ -1,0 +1,58 @@
+"""The control API's methods about secrets and configs. What comes in is sealed before anything else is done with it."""
+
+from __future__ import annotations
+
+from daemon.access.call import Call
+from daemon.network.ingress.validation import turn_of, validate_version
+from daemon.node.identity.file_sealing import prepared
+from daemon.node.identity.identity import Identity
+from daemon.workloads.commands.secrets import check_file, list_files, plan_create_file, plan_remove_file
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+
+
+def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.TaskFile]:
+    """What an app's file defines, as it may be stored. Raises Refused."""
+    found = []
+    for file in app.files:
+        check_file(file.kind, file.name, file.content)
+        found.append(_prepared(identity, file.kind, app.tenant, file.name, file.content))
+        found[-1].meta.labels.update(file.labels)
+    return found
+
+
+class ControlFiles:
+    """Runs on the leader."""
+
+    async def create_file(self, request: control.CreateFileRequest, call: Call) -> control.CreateFileReply:
+        call, name = _named(call, request.name)
+        check_file(request.kind, name, request.content)
+        file = _prepared(call.identity, request.kind, call.tenant, name, request.content)
+        file.meta.labels.update(request.labels)
+        async with turn_of(call.store, call.tenant):
+            warnings = await validate_version(call, file, request.content)
+            reply = await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
+        reply.warnings.extend(warnings)
+        return reply
+
+    async def list_files(self, request: control.ListFilesRequest, call: Call) -> control.ListFilesReply:
+        call, name = _named(call, request.name)
+        store = await call.current_store()
+        return control.ListFilesReply(files=list_files(store, call.tenant, request.kind, name))
+
+    async def remove_file(self, request: control.RemoveFileRequest, call: Call) -> control.RemoveFileReply:
+        call, name = _named(call, request.name)
+        file = await call.apply(lambda store, _now, _id: plan_remove_file(store, call.tenant, request.kind, name))
+        return control.RemoveFileReply(file=file)
+
+
+def _prepared(
+    identity: Identity, kind: objects.FileKind.ValueType, tenant: str, name: str, content: bytes
+) -> objects.TaskFile:
+    return prepared(kind, tenant, name, content, identity.cluster_id, identity.cluster_key)
+
+
+def _named(call: Call, text: str) -> tuple[Call, str]:
+    """The call in its tenant, and the name, of NAME or TENANT/NAME."""
+    tenant, _, name = text.rpartition("/")
+    return call.in_tenant(tenant), name

@@ -1,0 +1,49 @@
+"""The control API's method that tells a deploy whether the hosts serve its app."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from daemon.access.call import Call
+from daemon.node.errors import Kind, Refused
+from daemon.state import lookup
+from daemon.workloads.deploy.serving import awaits_own_certificate, concerns, judge_serving, needs_other_hosts
+from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
+
+WAIT_S_MAX = 5.0  # for each step
+POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 0.01, 0.2
+
+
+class ControlServing:
+    """Runs on the leader."""
+
+    async def check_serving(self, request: CheckServingRequest, call: Call) -> CheckServingReply:
+        store, leading = await call.current_store(), call.leading()
+        services = [each for each in lookup.find_services(store, "", request.app) if not each.removing]
+        if not services:
+            raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
+        revision = store.revision
+
+        def faults() -> list[PlannerFault]:
+            return [each for each in leading.faults.current(store).values() if concerns(store, each, services)]
+
+        if any(map(needs_other_hosts, services)):
+            await _wait(lambda: not awaits_own_certificate(store, services))
+            revision = store.revision
+            await _wait(lambda: leading.sessions.ask_to_confirm(revision))
+            await _wait(lambda: not leading.sessions.awaits_confirmation(revision))
+        if faults():  # they may be those of the version before
+            await _wait(lambda: leading.orchestrator.has_finished(revision) or not faults())
+        confirmed = leading.sessions.confirmed(revision)
+        return judge_serving(store, services, faults(), confirmed)
+
+
+async def _wait(condition: Callable[[], bool]) -> None:
+    """Returns when the condition holds, or after WAIT_S_MAX."""
+    interval_s = POLL_INTERVAL_S_MIN
+    with trio.move_on_after(WAIT_S_MAX):
+        while not condition():
+            await trio.sleep(interval_s)
+            interval_s = min(interval_s * 1.5, POLL_INTERVAL_S_MAX)

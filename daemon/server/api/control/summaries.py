@@ -1,0 +1,145 @@
+"""The control API's lists in pages, its overview, and the watch of both."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from daemon.access.admission import admit
+from daemon.access.audit.index import AuditIndex
+from daemon.access.call import Call
+from daemon.access.filters import check_app
+from daemon.access.views import summary_view
+from daemon.monitoring.events.archive import EventArchive
+from daemon.monitoring.events.filter import EventFilter
+from daemon.monitoring.summaries.histories import audit_page, event_page, newest_events
+from daemon.monitoring.summaries.lists import Lists
+from daemon.monitoring.summaries.overview import overview_of
+from daemon.monitoring.summaries.queries import check_query
+from daemon.monitoring.summaries.tallies import Tallies
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.errors import NO_LEADER
+from daemon.node.rpc.service import Send
+from proto import summaries_pb2 as summaries
+from proto.process import clock
+from proto.rules.callers import rule_of
+from proto.summaries_pb2 import SummaryPage
+from proto.summaries_pb2 import SummaryQuery as Query
+
+QUERIES_MAX = 8
+CHANGES_MAX = 50
+CHANGES_AGE_MS = 3_600_000
+REPLY_INTERVAL_S_MIN = 0.5
+REST_FACTOR = 4  # after a look, a watch rests this many times as long; busy watches slow each other down
+IDLE_REPLY_S = 15.0
+LOOK_S = 5.0  # whether a leader is known; one that is missing at two looks in a row ends the watch
+
+
+class ControlSummaries:
+    """Any voter that is up to date answers."""
+
+    def __init__(self, tallies: Tallies, events: EventArchive, audit: AuditIndex) -> None:
+        self._tallies, self._events, self._audit = tallies, events, audit
+
+    async def list_summaries(self, query: Query, call: Call) -> SummaryPage:
+        _check(call, [query])
+        await call.current_store()
+        revision = call.store.revision
+        page = await self._page(call, self._lists(call), query)
+        page.revision = revision
+        return page
+
+    async def get_overview(self, _request: summaries.GetOverviewRequest, call: Call) -> summaries.Overview:
+        await call.current_store()
+        return await self._overview(call, self._lists(call))
+
+    async def watch(self, request: summaries.WatchRequest, call: Call, send: Send) -> None:
+        """Keeps nothing but what it has sent last, so a slow reader skips states and costs no memory."""
+        if len(request.queries) > QUERIES_MAX or not (request.queries or request.overview):
+            raise Refused(f"a watch needs the overview or a query, and takes at most {QUERIES_MAX} queries")
+        _check(call, request.queries)
+        await call.current_store()
+        sent, next_reply_s = _Sent(), 0.0
+        while True:
+            began_s = trio.current_time()
+            revision, reply = call.store.revision, await self._look(call, request, sent)
+            rest_s = REST_FACTOR * (trio.current_time() - began_s) if next_reply_s else 0.0
+            if reply.ByteSize() or trio.current_time() >= next_reply_s:
+                reply.revision = revision
+                await send(reply)
+                next_reply_s = trio.current_time() + IDLE_REPLY_S
+            await trio.sleep(min(max(REPLY_INTERVAL_S_MIN, rest_s), IDLE_REPLY_S))
+            await _wait_for_change(call, revision, next_reply_s)
+            await call.meter.pay(1 + len(request.queries))
+
+    async def _look(self, call: Call, request: summaries.WatchRequest, sent: _Sent) -> summaries.WatchReply:
+        reply, lists = summaries.WatchReply(), self._lists(call)
+        for position, query in enumerate(request.queries):
+            if (change := sent.change(position, await self._page(call, lists, query))) is not None:
+                reply.pages.append(change)
+        if request.overview and (overview := await self._overview(call, lists)) != sent.overview:
+            sent.overview = overview
+            reply.overview.CopyFrom(overview)
+        return reply
+
+    def _lists(self, call: Call) -> Lists:
+        store = summary_view(call.store, call.access_now())
+        return Lists(store, self._tallies, call.member.status().leader_id or "")
+
+    async def _page(self, call: Call, lists: Lists, query: Query) -> SummaryPage:
+        if query.kind == Query.KIND_EVENT:
+            await self._events.catch_up()
+            return await event_page(self._events, lists.store, call.access_now(), query)
+        if query.kind == Query.KIND_AUDIT:
+            rule = rule_of("/fairway.v1.Control/ListAudit")
+            access = admit(call.store, call.access_now().rights, rule, call.caller.tenant)
+            check_app(access, query.app)
+            return await audit_page(self._audit, access, query)
+        return await lists.page(query)
+
+    async def _overview(self, call: Call, lists: Lists) -> summaries.Overview:
+        overview, access = await overview_of(lists), call.access_now()
+        await self._events.catch_up()
+        wanted = EventFilter(since_unix_ms=clock.unix_ms() - CHANGES_AGE_MS, notable=True)
+        found, rest = await newest_events(self._events, lists.store, access, wanted, CHANGES_MAX)
+        overview.changes.extend(event for _, event in found)
+        overview.more_changes = rest is not None
+        return overview
+
+
+class _Sent:
+    """What the client of a watch has."""
+
+    def __init__(self) -> None:
+        self._pages: dict[int, SummaryPage] = {}
+        self.overview: summaries.Overview | None = None
+
+    def change(self, position: int, page: SummaryPage) -> summaries.PageChange | None:
+        before, self._pages[position] = self._pages.get(position), page
+        if page == before:
+            return None
+        known = {row.key: row for row in before.rows} if before is not None else {}
+        rows = [row for row in page.rows if known.pop(row.key, None) != row]
+        total = page.total if page.HasField("total") else None
+        return summaries.PageChange(
+            query=position, reset=before is None, rows=rows, removed=list(known), next=page.next, total=total
+        )
+
+
+def _check(call: Call, queries: Sequence[Query]) -> None:
+    for query in queries:
+        check_query(query)
+        check_app(call.access, query.app)
+
+
+async def _wait_for_change(call: Call, revision: int, until_s: float) -> None:
+    """Raises Refused on a voter that is cut off, whose silence would look like a calm cluster."""
+    had_leader = True
+    while call.store.revision == revision and (trio.current_time() < until_s or not had_leader):
+        with trio.move_on_after(LOOK_S):
+            await call.store.changed(revision)
+            return
+        if call.leader() is None and not had_leader:
+            raise Refused(NO_LEADER, Kind.UNAVAILABLE)
+        had_leader = call.leader() is not None

@@ -1,0 +1,213 @@
+"""The control API's methods for operators' hands: restart, stop, signal, inspect, stats, top, cp and port-forward."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+
+from daemon.access.call import Call
+from daemon.leader.writer import swapped
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.fan_out import ask_each
+from daemon.node.rpc.relay import begun
+from daemon.node.rpc.service import Receive, Send
+from daemon.server.api.inspect import inspect
+from daemon.state import lookup
+from daemon.state.services import is_job
+from daemon.state.task_spec import with_spec
+from daemon.state.tasks import after_end, after_failure, serving, succeeded
+from daemon.state.tenants import name_in_cluster
+from daemon.workloads.commands.restart import plan_restart
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.rules.metadata import ALL_TENANTS
+from raft.store import Store
+from spec.words import duration_text
+
+TASKS_SIGNALLED_MAX = 1_000
+USAGE_S_MAX = 10.0
+
+
+class ControlTaskAccess:
+    """Runs on any voter whose store is up to date, except for `restart_tasks` and `inspect`."""
+
+    async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
+        reply, revision = await call.commit(
+            lambda store, now, _id: swapped(plan_restart(store, request.target, now)),
+            request.request_id,
+        )
+        reply.revision = revision
+        return reply
+
+    async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
+        store = call.store
+        running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
+        task = lookup.running_task(store, request.target) if not running else running[0]
+        if len(running) > 1:
+            names = ", ".join(sorted(f"{each.app}/{each.meta.name}" for each in running[:10]))
+            raise Refused(
+                f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
+                f"with `fairway scale {task.app}/{task.service}=0`"
+            )
+        ended = deepcopy(with_spec(task))
+        await call.audit(task)
+        ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
+        answer: control.StopTaskReply = await call.pass_on(task.node_id, "StopTask", ask)
+        ended.status.CopyFrom(answer.task.status)
+        service = store.get(objects.Service, task.service_id)
+        return control.StopTaskReply(task=ended, message=what_follows(ended, service, clock.unix_ms()))
+
+    async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
+        store = call.store
+        running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
+        if not running:
+            lookup.running_task(store, request.target)  # says why not
+        if len(running) > TASKS_SIGNALLED_MAX:
+            raise Refused(
+                f"{request.target} has {len(running)} running tasks, and one call signals at most "
+                f"{TASKS_SIGNALLED_MAX}; name single tasks, as SERVICE.SLOT",
+                Kind.EXHAUSTED,
+            )
+        await call.audit(*running)
+        reply = control.SignalTasksReply()
+        failures: list[str] = []
+
+        async def signal(task: objects.Task) -> None:
+            name = f"{task.app}/{task.meta.name}"
+            try:
+                ask = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
+                await call.pass_on(task.node_id, "SignalTask", ask)
+                reply.tasks.append(name)
+            except Exception as error:
+                failures.append(f"{name}: {_words(error)}")
+
+        await ask_each(running, signal)
+        if failures:
+            got = f"; {len(reply.tasks)} others got it" if reply.tasks else ""
+            raise Refused("; ".join(sorted(failures)[:10]) + got, Kind.NOT_POSSIBLE)
+        reply.tasks.sort()
+        return reply
+
+    async def inspect(self, request: control.InspectRequest, call: Call) -> control.InspectReply:
+        return inspect(await call.current_store(), request)
+
+    async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
+        store = call.store
+        found = [task for task in _tasks_of(store, request.targets) if _running(task)]
+        by_node: dict[str, dict[str, objects.Task]] = {}
+        for task in found:
+            by_node.setdefault(task.node_id, {})[task.meta.id] = task
+        reply = control.ReadUsageReply()
+
+        async def ask_host(node_id: str) -> None:
+            tasks = by_node[node_id]
+            node = store.get(objects.Node, node_id)
+            name = node.meta.name if node is not None else node_id
+            try:
+                ask = control.ReadUsageRequest(task_ids=list(tasks))
+                answer: control.ReadUsageReply = await call.pass_on(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
+            except Exception as error:
+                reply.silent.append(f"{name}: {_words(error)}")
+                return
+            for usage in answer.tasks:
+                task = tasks[usage.task_id]
+                usage.name, usage.node = f"{task.app}/{task.meta.name}", name
+                if call.caller.tenant == ALL_TENANTS:
+                    usage.name = name_in_cluster(task)
+                reply.tasks.append(usage)
+
+        await ask_each(list(by_node), ask_host)
+        order = {task.meta.id: (task.app, task.service, task.slot, task.meta.id) for task in found}
+        reply.tasks.sort(key=lambda usage: order[usage.task_id])
+        return reply
+
+    async def list_processes(self, request: control.ListProcessesRequest, call: Call) -> control.ListProcessesReply:
+        task = _running_task(call.store, request.target)
+        ask = control.ListProcessesRequest(task_id=task.meta.id)
+        reply: control.ListProcessesReply = await call.pass_on(task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX)
+        reply.name = f"{task.app}/{task.meta.name}"
+        return reply
+
+    async def copy_from(self, request: control.CopyFromRequest, call: Call, send: Send) -> None:
+        task = call.entering(_running_task(call.store, request.target))
+        await call.audit(task)
+        request.task_id = task.meta.id
+        await call.pass_on(task.node_id, "CopyFrom", request, send)
+
+    async def copy_to(self, receive: Receive, call: Call) -> control.CopyToReply:
+        first: control.CopyToRequest | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of a copy must contain its target")
+        task = call.entering(_running_task(call.store, first.start.target))
+        await call.audit(task)
+        first.start.task_id = task.meta.id
+        reply: control.CopyToReply = await call.pass_on(task.node_id, "CopyTo", begun(first, receive))
+        return reply
+
+    async def forward(self, receive: Receive, call: Call, send: Send) -> None:
+        first: control.ForwardInput | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of a forwarded connection must contain its target")
+        task = call.entering(_running_task(call.store, first.start.target))
+        await call.audit(task)
+        first.start.task_id, first.start.address = task.meta.id, task.address
+
+        async def named(output: control.ForwardOutput) -> None:
+            if output.HasField("connected"):
+                output.connected = f"{task.app}/{task.meta.name}"
+            await send(output)
+
+        await call.pass_on(task.node_id, "Forward", begun(first, receive), named)
+
+
+def _running_task(store: Store, target: str) -> objects.Task:
+    """A service stands for its first ready task, or its first running one."""
+    ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
+    return ready[0] if ready else lookup.running_task(store, target)
+
+
+def what_follows(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
+    """What the cluster does about a task that has ended, by its restart policy, in words. Pure."""
+    name = f"{task.app}/{task.meta.name}"
+    how = f"{name} has stopped (exit code {task.status.exit_code})"
+    if service is None or service.removing:
+        return f"{how}; its service is being removed"
+    if is_job(service.spec):
+        restart = None if succeeded(task) else after_failure(task, now_unix_ms)
+        none = "its job has no further try for it"
+    else:
+        restart = after_end(task, now_unix_ms)
+        none = f"its restart policy asks for no other; `fairway restart {name}` starts one"
+    if restart is None:
+        return f"{how}; {none}"
+    wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
+    soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
+    if is_job(service.spec):
+        return f"{how}; by its restart policy another one follows{soon}"
+    fewer = f"`fairway scale {task.app}/{task.service}=0` stops the service"
+    return f"{how}; by its restart policy another one follows{soon} ({fewer})"
+
+
+def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
+    """Of apps, services and tasks, each once; all where none is named. Raises Refused."""
+    if not targets:
+        return list(store.table(objects.Task))
+    found: dict[str, objects.Task] = {}
+    apps = {app.meta.name for app in store.table(objects.App)}
+    for target in targets:
+        if target in apps:
+            tasks = [task for task in store.table(objects.Task) if task.app == target]
+        else:
+            tasks = lookup.find_tasks(store, target)
+        found.update((task.meta.id, task) for task in tasks)
+    return list(found.values())
+
+
+def _running(task: objects.Task) -> bool:
+    return task.status.state == objects.TASK_STATE_RUNNING and bool(task.node_id)
+
+
+def _words(error: Exception) -> str:
+    details = getattr(error, "details", None)
+    return (details() if callable(details) else "") or str(error)

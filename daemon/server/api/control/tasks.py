@@ -1,0 +1,109 @@
+"""The control API's methods about tasks: listing, watching, logs and processes in them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from copy import deepcopy
+
+import trio
+
+from daemon.access.call import Call
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.relay import begun
+from daemon.node.rpc.service import Receive, Send
+from daemon.server.api.control import views
+from daemon.server.api.log_relay import LogRelay
+from daemon.server.api.task_replies import fill_specs
+from daemon.state import lookup
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import ended
+from daemon.workloads.deploy.implied_permissions import check_debug
+from daemon.workloads.images.plan import debug_image
+from proto import control_pb2 as control
+from proto import host_pb2 as host
+from proto import objects_pb2 as objects
+from proto import why_pb2
+from proto.faults_pb2 import PlannerFault
+from proto.process import clock
+from proto.rules.task_listings import changes_between
+from raft.store import Store
+from raft.view import whole
+from raft.watch import Change
+
+WATCH_INTERVAL_S_MIN = 0.1
+FOLLOW_LOOK_S = 1.0
+
+
+class ControlTasks:
+    """Logs and processes run on any voter, the others on the leader."""
+
+    async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
+        answer = views.page_of_tasks if views.is_paged(request) else views.list_tasks
+        reply = answer(await call.current_store(), request)
+        fill_specs(reply.tasks)
+        return reply
+
+    async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
+        from daemon.leader.orchestration.placement.explain import why  # loads the scheduler, as being the leader does
+
+        return why(await call.current_store(), request, clock.unix_ms())
+
+    async def watch_tasks(self, request: control.ListTasksRequest, call: Call, send: Send) -> None:
+        store = await call.current_store()
+        if request.limit or request.after:
+            raise Refused("a watch has no pages: leave out `limit` and `after`")
+        before: control.ListTasksReply | None = None
+        async with whole(store).watch() as batches:
+            while True:
+                batches.take()
+                revision = store.revision
+                call.leading()
+                reply = views.list_tasks(store, request)
+                reply.ClearField("revision")
+                if reply != before:
+                    known = before if request.changes_only else None
+                    sent = deepcopy(reply) if known is None else changes_between(known, reply)
+                    before, sent.revision = reply, revision
+                    fill_specs(sent.tasks)
+                    await send(sent)
+                await trio.sleep(WATCH_INTERVAL_S_MIN)
+                node_ids = {node.meta.id for node in reply.nodes}
+                with trio.move_on_after(FOLLOW_LOOK_S):
+                    async for batch in batches:
+                        if batch.resync or any(_may_show(change, request.app, node_ids) for change in batch.changes):
+                            break
+                await call.meter.pay()
+
+    async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
+        await LogRelay(call, call.store, request, send, call.meter).run()
+
+    async def exec(self, receive: Receive, call: Call, send: Send) -> None:
+        first: host.ExecInput | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of an exec must contain the command")
+        store, start = call.store, first.start
+        task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
+        start.task_id = call.entering(task, start.HasField("debug")).meta.id
+        if start.HasField("debug"):
+            check_debug(store, task)
+            start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
+        await call.audit(task)
+        await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
+
+
+def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
+    """In the tasks of this app, or of all, on these nodes."""
+    stored = change.after or change.before
+    if isinstance(stored, objects.Task | objects.Service | PlannerFault):
+        return app in ("", stored.app)
+    return change.id in node_ids
+
+
+def _attachable(store: Store, task_id: str) -> objects.Task:
+    """A task that waits for who ran it, whether or not its container is there; else one that runs."""
+    task = store.get(objects.Task, task_id)
+    if task is None or not task.node_id or not spec_of(task).container.attached:
+        return lookup.running_task(store, task_id)
+    if ended(task):
+        raise Refused(task.status.message or "the task has ended", Kind.NOT_POSSIBLE)
+    return task

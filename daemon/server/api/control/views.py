@@ -1,0 +1,211 @@
+"""Answers to operators' questions, from the store. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import accumulate, islice
+from typing import Any, TypeVar, cast
+
+from daemon.node.errors import Refused
+from daemon.state import lookup
+from daemon.state.budget import bounded, drain_waits
+from daemon.state.endpoints import endpoint_of
+from daemon.state.rehearsal import is_rehearsal
+from daemon.state.services import is_job, serving_wanted, volume_of
+from daemon.state.task_spec import size_with_spec, spec_of
+from daemon.state.tasks import ended, is_history, named_volumes, succeeded
+from net.addresses import ipv6_of
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.faults_pb2 import PlannerFault
+from proto.rules.task_listings import task_order
+from raft.store import Store
+from raft.view import whole
+
+M = TypeVar("M")
+
+PAGE_BYTES_MAX = 16 << 20  # of the tasks of a page, with their specs
+
+
+def service_view(store: Store, service: objects.Service) -> control.ServiceView:
+    """A service with what becomes of it."""
+    view = control.ServiceView(service=service, schedule_held=service.spec.HasField("schedule") and is_rehearsal(store))
+    reasons = set()
+    for task in store.table(objects.Task).by("service", service.meta.id):
+        if task.desired != objects.DESIRED_STATE_RUNNING:
+            continue
+        if task.status.state == objects.TASK_STATE_RUNNING:
+            view.running += 1
+            view.ready += task.status.ready
+            view.updated += task.status.ready and task.generation == service.generation
+        elif task.status.message and not succeeded(task):
+            reasons.add(task.status.message)
+        endpoint = endpoint_of(store, task)
+        if endpoint is not None:
+            view.endpoints.append(endpoint)
+    if bounded(service.spec):
+        nodes = {node.meta.id: node for node in store.table(objects.Node)}
+        tasks = store.table(objects.Task).by("service", service.meta.id)
+        reasons.update(words for _, words in drain_waits(service, tasks, nodes))
+    view.pending_reasons.extend(sorted(reasons))
+    prefix = next((cluster.network.ipv6_prefix for cluster in store.table(objects.Cluster)), "")
+    for address in filter(None, (service.vip, *(endpoint.address for endpoint in view.endpoints))):
+        if prefix:
+            view.ipv6_addresses[address] = ipv6_of(prefix, address)
+    for name in named_volumes(service.spec):
+        volume = volume_of(store, service.meta.tenant, service.app, service.spec, name)
+        node = store.get(objects.Node, volume.node_id) if volume is not None and volume.node_id else None
+        if node is not None:
+            view.volume_hosts[name] = node.meta.name
+    return view
+
+
+def without_history(service: objects.Service) -> objects.Service:
+    """The service without its earlier versions, which can be many times as long."""
+    if not service.revisions:
+        return service
+    found = objects.Service()
+    found.CopyFrom(service)
+    found.ClearField("revisions")
+    return found
+
+
+def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
+    """Tasks and services that a request asks for, oldest slot first. Where a task is named in place of a service: that
+    task. The tasks are as they are stored; see daemon/server/api/task_replies.py."""
+    services, tasks = _listed(store, request)
+    found = sorted(tasks, key=task_order)
+    return control.ListTasksReply(
+        tasks=found,
+        services=[without_history(service) for service in services],
+        revision=store.revision,
+        nodes=_nodes_of(store, found),
+        faults=_faults(store, request, services),
+    )
+
+
+def is_paged(request: control.ListTasksRequest) -> bool:
+    return bool(request.limit or request.after)
+
+
+def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
+    """The same in the order of their ids, in which no change makes a later page skip or repeat a task."""
+    services, tasks = _listed(store, request)
+    if request.node or request.service or request.app:
+        tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
+    page, more = _page(tasks, request.limit)
+    fitting = sum(size <= PAGE_BYTES_MAX for size in accumulate(map(size_with_spec, page)))
+    if request.limit and 0 < fitting < len(page):
+        page, more = page[:fitting], True
+    return control.ListTasksReply(
+        tasks=page,
+        revision=store.revision,
+        nodes=[objects.Node(meta=node.meta) for node in _nodes_of(store, page)],
+        next=page[-1].meta.id if more else "",
+        faults=() if request.after else _faults(store, request, services),
+    )
+
+
+def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list[objects.Node], str]:
+    """In the order of their names, and `next`. Raises Refused."""
+    if request.node:
+        node = lookup.find_node(store, request.node)
+        return [node] if node.meta.name > request.after else [], ""
+    page, more = _page(store.table(objects.Node).after(_name, request.after), request.limit)
+    return page, page[-1].meta.name if more else ""
+
+
+def _page(rows: Iterable[M], limit: int) -> tuple[list[M], bool]:
+    """And whether more follow. `limit` 0: all."""
+    found = list(islice(rows, limit + 1 if limit else None))
+    return found[: limit or None], len(found) > limit > 0
+
+
+def _id(task: objects.Task) -> str:
+    return task.meta.id
+
+
+def _name(node: objects.Node) -> str:
+    return node.meta.name
+
+
+def _faults(store: Store, request: control.ListTasksRequest, services: Iterable[objects.Service]) -> list[PlannerFault]:
+    faults = sorted(store.table(PlannerFault), key=lambda fault: (fault.subject, fault.meta.id))
+    if request.service and faults:
+        ids = {service.meta.id for service in services}
+        return [fault for fault in faults if fault.subject_id in ids]
+    return [fault for fault in faults if request.app in ("", fault.app)]
+
+
+def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]:
+    return list(filter(None, map(store.table(objects.Node).get, sorted({task.node_id for task in tasks}))))
+
+
+def _listed(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], Iterable[objects.Task]]:
+    services, named = _asked_for(store, request)
+    by_app = bool(request.app or request.service)
+    ids = {service.meta.id for service in services if by_app}
+    node_id = lookup.find_node(store, request.node).meta.id if request.node else ""
+    return services, (
+        task
+        for task in _candidates(store, request, services, node_id)
+        if (not by_app or task.service_id in ids or (not request.service and task.app == request.app))
+        and (not node_id or task.node_id == node_id)
+        and (request.all or not is_history(task))
+        and (named is None or task.meta.id in named)
+    )
+
+
+def _candidates(
+    store: Store, request: control.ListTasksRequest, services: list[objects.Service], node_id: str
+) -> Iterable[objects.Task]:
+    """By an index where the request allows it."""
+    table = store.table(objects.Task)
+    if node_id:
+        return table.by("node", node_id)
+    if request.service:
+        return [task for service in services for task in table.by("service", service.meta.id)]
+    if request.app:  # also those that have outlasted their service
+        keys = [key for key in whole(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app]
+        return [task for key in keys for task in table.by("app", key)]
+    return table.after(_id, request.after) if is_paged(request) else table
+
+
+def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], set[str] | None]:
+    """Services, and where single tasks of them are asked for, their ids. Raises Refused."""
+    if not (request.service or request.app):
+        return list(store.table(objects.Service)), None
+    try:
+        return lookup.find_services(store, request.service, request.app), None
+    except Refused:
+        target = f"{request.app}/{request.service}" if request.app else request.service
+        tasks = lookup.find_tasks(store, target)
+        ids = {task.service_id for task in tasks}
+        return [each for each in store.table(objects.Service) if each.meta.id in ids], {task.meta.id for task in tasks}
+
+
+def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: int) -> control.NodeView:
+    """A node with its load."""
+    view = control.NodeView(node=node, leader=node.meta.id == leader_id, last_heard_ms=heard_ms_ago)
+    for task in store.table(objects.Task).by("node", node.meta.id):
+        if ended(task):
+            continue
+        view.task_count += 1
+        view.cpu_reserved_millis += spec_of(task).resources.cpu_reserved_millis
+        view.memory_reserved_bytes += spec_of(task).resources.memory_reserved_bytes
+    return view
+
+
+def wanted_and_running(tasks: Iterable[objects.Task], services: Iterable[objects.Service]) -> tuple[int, int]:
+    """(tasks that are to run all the time, tasks of those services that run)."""
+    by_service: dict[str, list[objects.Task]] = {}
+    for task in tasks:
+        if task.desired == objects.DESIRED_STATE_RUNNING:
+            by_service.setdefault(task.service_id, []).append(task)
+    wanted = running = 0
+    for service in services:
+        its = by_service.get(service.meta.id, [])
+        wanted += serving_wanted(service, its)
+        if not is_job(service.spec):
+            running += sum(task.status.state == objects.TASK_STATE_RUNNING for task in its)
+    return wanted, running

@@ -1,0 +1,75 @@
+"""The control API's methods about volumes. Their plans need NumPy, which only a leader loads."""
+
+from __future__ import annotations
+
+import contextlib
+
+import trio
+
+from daemon.access.call import Call
+from daemon.leader.writer import swapped
+from daemon.node.errors import Refused
+from daemon.node.rpc.relay import begun
+from daemon.node.rpc.service import Receive, Send
+from daemon.state import lookup
+from daemon.state.volume_release import is_being_released
+from daemon.workloads.commands.volume_import import plan_import, plan_imported
+from proto import storage_pb2 as storage
+from proto import volume_data_pb2 as messages
+from proto.process import clock
+from proto.rules.roles import Verb
+
+RELEASE_S_MAX = 15.0  # above the default grace period of a task, and below the time limit of a call
+POLL_S = 0.25
+_NEED_NO_TASKS = ("restore", "remove", "adopt")
+
+
+class ControlVolumes:
+    """Runs on the leader."""
+
+    async def import_volume(self, receive: Receive, call: Call) -> messages.ImportVolumeReply:
+        first: messages.ImportVolumeRequest | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of an import must contain the volume")
+        await _wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
+        volume, _ = await call.commit(
+            lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id, call.tenant))
+        )
+        await call.audit(volume)
+        passed = messages.ImportVolumeRequest(start=first.start)
+        passed.start.volume_id = volume.meta.id
+        reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
+        if volume.backup_status.awaited or volume.backup_status.loading:
+            await call.change(lambda store: plan_imported(store, volume.meta.id))
+        reply.node = call.node_name(volume.node_id)
+        return reply
+
+    async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:
+        from daemon.workloads.commands.volumes import plan_export
+
+        node_id, asked = plan_export(await call.current_store(), request)
+        await call.audit(lookup.find_volume(call.store, request.volume))
+        await call.pass_on(node_id, "ExportVolume", asked, send)
+
+    async def change_volume(self, request: storage.ChangeVolumeRequest, call: Call) -> storage.ChangeVolumeReply:
+        from daemon.workloads.commands.volumes import plan_change
+
+        if request.HasField("adopt") and not call.access.rights.is_admin:  # the data may be another tenant's
+            raise call.access.rights.refusal(Verb.ADMIN)
+        if request.WhichOneof("change") in _NEED_NO_TASKS:
+            await _wait_released(call, request.volume)
+        volume_id, _ = await call.commit(lambda store, now, new_id: plan_change(store, request, now, new_id))
+        return storage.ChangeVolumeReply(volume_id=volume_id)
+
+    async def explain_volume(self, request: storage.ExplainVolumeRequest, call: Call) -> storage.ExplainVolumeReply:
+        from daemon.workloads.commands.volumes import explain
+
+        store = await call.current_store()
+        return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))
+
+
+async def _wait_released(call: Call, named: str) -> None:
+    """`scale` returns before its tasks have stopped. The plan reports a volume that is unknown or still in use."""
+    with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
+        while is_being_released(call.store, lookup.find_volume(call.store, named)):  # noqa: ASYNC110 for seconds
+            await trio.sleep(POLL_S)

@@ -1,0 +1,72 @@
+"""The control API's test of webhooks."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+import trio
+
+from daemon.access.call import Call
+from daemon.monitoring.webhooks.delivery import deliver, note
+from daemon.monitoring.webhooks.message import Message
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import new_id
+from daemon.state.tenants import tenant_of
+from proto import webhooks_pb2
+from proto.alerts_pb2 import Alert
+from proto.process import clock
+from proto.webhooks_pb2 import Webhook
+from spec.webhooks import gets_alerts
+
+_FOLLOW_STATES = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE, Webhook.TYPE_ALERTMANAGER)
+
+
+class ControlWebhooks:
+    """Runs on the leader, which sends the real alerts too."""
+
+    async def test_webhooks(
+        self, request: webhooks_pb2.TestWebhooksRequest, call: Call
+    ) -> webhooks_pb2.TestWebhooksReply:
+        chosen = _chosen(call, list(request.names))
+        await call.audit(*chosen)
+        reply = webhooks_pb2.TestWebhooksReply()
+        async with trio.open_nursery() as nursery:
+            for webhook in chosen:
+                result = reply.results.add(name=webhook.meta.name, tenant=tenant_of(webhook), type=webhook.type)
+                nursery.start_soon(_try, call, webhook, result)
+        return reply
+
+
+def _chosen(call: Call, names: list[str]) -> list[Webhook]:
+    """Without names, no heartbeat: a request would report that all is well. Raises Refused."""
+    known = sorted(call.store.table(Webhook), key=lambda each: (each.meta.name, each.meta.tenant))
+    for name in names:
+        if not any(name in (each.meta.name, each.meta.id) for each in known):
+            raise Refused(f"there is no webhook {name!r}; `fairway webhook ls` lists them", Kind.NOT_FOUND)
+    if names:
+        return [each for each in known if each.meta.name in names or each.meta.id in names]
+    own = [each for each in known if gets_alerts(each) and (call.access.rights.is_admin or each.confined)]
+    own = [each for each in own if not each.confined or tenant_of(each) == call.tenant]
+    if not own:
+        raise Refused(
+            "no webhook gets alerts; add one, as in `fairway webhook create team --type slack --url URL`",
+            Kind.NOT_FOUND,
+        )
+    return own
+
+
+async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksReply.Result) -> None:
+    """A program also gets the end of the test alert, or an incident would stay open."""
+    now_unix_ms = clock.unix_ms()
+    alert = Alert(state=Alert.STATE_FIRING, since_unix_ms=now_unix_ms, fired_unix_ms=now_unix_ms, app=webhook.only_app)
+    alert.meta.id, alert.meta.name = new_id(), "test"
+    alert.subject_kind, alert.subject, alert.group = "webhook", webhook.meta.name, alert.meta.id
+    alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
+    answer = await deliver(call, webhook, Message(firing=[alert]))
+    if not answer.problem and webhook.type in _FOLLOW_STATES:
+        ended = deepcopy(alert)
+        ended.state, ended.resolved_unix_ms = Alert.STATE_RESOLVED, clock.unix_ms()
+        answer = await deliver(call, webhook, Message(resolved=[ended]))
+    result.delivered = not answer.problem
+    result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.said)))
+    await note(call, webhook, answer.problem)

@@ -1,0 +1,66 @@
+"""A process in a container, between its gRPC stream and the runtime."""
+
+from __future__ import annotations
+
+import contextlib
+
+import trio
+
+from daemon.node.rpc.service import Receive, Send
+from daemon.node.runtime_failures import refused
+from proto.host_pb2 import ExecOutput, ExecStart
+from runtime.errors import CannotStart, RuntimeFailure
+from runtime.exec.attach import AttachSession
+from runtime.exec.exec import ExecSession
+from runtime.runtime import Runtime
+
+NOT_FOUND, NOT_STARTED = 127, 126  # as a shell has it: a command that is not there, one that does not run
+
+
+async def serve_exec(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
+    """Runs what `start` asks for until it ends; a caller that disappears ends it."""
+    try:
+        session = await runtime.exec(
+            start.task_id,
+            list(start.command),
+            environment=dict(start.environment),
+            user=start.user,
+            working_dir=start.working_dir,
+            tty=start.tty,
+            stdin=start.stdin,
+        )
+    except CannotStart as error:
+        await tell_not_started(error, send)
+        return
+    except RuntimeFailure as error:
+        raise refused(error) from error
+    async with session:
+        if start.tty and start.size.columns:
+            await session.resize(start.size.columns, start.size.rows)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(feed, session, receive)
+            async for stream, data in session.outputs():
+                await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
+            await send(ExecOutput(exit_code=await session.wait()))
+            nursery.cancel_scope.cancel()
+
+
+async def tell_not_started(error: CannotStart, send: Send) -> None:
+    """Why there is no process, and the exit code that a shell would give."""
+    await send(ExecOutput(stderr=f"{error}\n".encode()))
+    await send(ExecOutput(exit_code=NOT_FOUND if error.missing else NOT_STARTED))
+
+
+async def feed(session: ExecSession | AttachSession, receive: Receive) -> None:
+    """Passes on what the caller says to the process, until cancelled or there is no more."""
+    while (message := await receive()) is not None:
+        match message.WhichOneof("input"):
+            case "stdin":
+                with contextlib.suppress(BrokenPipeError):  # it reads no more: its end and its exit code come
+                    await session.send_stdin(message.stdin)
+            case "resize":
+                await session.resize(message.resize.columns, message.resize.rows)
+            case "close_stdin":
+                await session.close_stdin()
+            case "signal":
+                await session.signal(message.signal)

@@ -1,0 +1,16 @@
+"""Faults that an experiment holds on this host."""
+
+from __future__ import annotations
+
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import Send
+from daemon.operations.chaos.agent import HostFaults
+from proto.chaos_pb2 import HoldFaultRequest
+
+
+class ChaosApi:
+    def __init__(self, faults: HostFaults) -> None:
+        self._faults = faults
+
+    async def hold_fault(self, request: HoldFaultRequest, caller: Caller, send: Send) -> None:
+        await self._faults.hold(request, send)

@@ -1,0 +1,23 @@
+"""Events that another voter has missed."""
+
+from __future__ import annotations
+
+from daemon.monitoring.events.archive import EventArchive
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.caller import Caller
+from proto.events_pb2 import ReadEventsReply, ReadEventsRequest
+
+
+class EventsApi:
+    def __init__(self, archive: EventArchive | None) -> None:
+        self._archive = archive
+
+    async def read_events(self, request: ReadEventsRequest, _caller: Caller) -> ReadEventsReply:
+        if self._archive is None:
+            raise Refused("this host is not a voter", Kind.NOT_POSSIBLE)
+        reply = ReadEventsReply()
+        if found := await self._archive.newest_of([(each.after, each.until) for each in request.wanted]):
+            (reply.covered.after, reply.covered.until), events = found
+            for (_, position), event in events:
+                reply.events.add(position=position, event=event)
+        return reply

@@ -1,0 +1,19 @@
+"""Tells a voter which networks this host reaches."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.node.host.system import System
+from daemon.node.rpc.caller import Caller
+from proto.address_pools_pb2 import ReadHostRoutesReply, ReadHostRoutesRequest
+from proto.nodes_pb2 import HostRoute
+
+
+class HostRoutesApi:
+    def __init__(self, system: System) -> None:
+        self._system = system
+
+    async def read_host_routes(self, _request: ReadHostRoutesRequest, _caller: Caller) -> ReadHostRoutesReply:
+        networks = await trio.to_thread.run_sync(self._system.networks)
+        return ReadHostRoutesReply(routes=[HostRoute(cidr=each.cidr, device=each.device) for each in networks])

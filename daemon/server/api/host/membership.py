@@ -1,0 +1,81 @@
+"""Sessions, the place of the leader, certificates, and leaving the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.agent.session.connection import Leader
+from daemon.leader.context import VoterContext, require_voter
+from daemon.monitoring.doctor.raft_status import own_part
+from daemon.network.sites.directory import Paths
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.renewal_plan import sign_renewal
+from daemon.node.rpc.caller import Caller, require_node
+from daemon.node.rpc.service import Receive, Send
+from daemon.server.api.control.cluster import remove_node
+from proto import control_pb2 as control
+from proto import host_pb2 as host
+from proto import leaving_pb2 as leaving
+from proto.rules.addresses import parse_address
+
+
+class MembershipApi:
+    def __init__(
+        self,
+        voter: VoterContext | None,
+        leader: Callable[[], Leader | None],
+        leader_moved: Callable[[Leader], None],
+        paths: Paths,
+    ) -> None:
+        self._paths = paths
+        self._voter = voter
+        self._leader = leader
+        self._leader_moved = leader_moved
+
+    async def session(self, receive: Receive, caller: Caller, send: Send) -> None:
+        node_id = require_node(caller)
+        await require_voter(self._voter).leading().sessions.serve_serialised(node_id, receive, send)
+
+    async def find_leader(self, _request: host.FindLeaderRequest, caller: Caller) -> host.FindLeaderReply:
+        node_id = require_node(caller)
+        voter = self._voter
+        if voter is not None and voter.leadership.current is not None:
+            voter.leadership.current.sessions.require_member(node_id)
+        leader = self._leader()
+        if leader is None:
+            return host.FindLeaderReply()
+        relay = self._paths.sites.relay_node_id if self._paths.sites is not None else ""
+        return host.FindLeaderReply(
+            node_id=leader.node_id, address=leader.address, api_port=leader.api_port, relay_node_id=relay
+        )
+
+    async def leader_moved(self, request: host.LeaderMovedRequest, caller: Caller) -> host.LeaderMovedReply:
+        node_id = require_node(caller)
+        try:
+            address = str(parse_address(request.address))
+        except ValueError as error:
+            raise Refused(f"the leader's new address: {error}", Kind.INVALID) from error
+        self._leader_moved(Leader(node_id, address, request.api_port))
+        return host.LeaderMovedReply()
+
+    async def renew_certificate(
+        self, request: host.RenewCertificateRequest, caller: Caller
+    ) -> host.RenewCertificateReply:
+        node_id = require_node(caller)
+        voter = require_voter(self._voter)
+        leading = voter.leading()
+
+        renewed, _ = await leading.writer.commit(
+            lambda store, now, _id: sign_renewal(store, voter.identity.cluster_key, node_id, request.request_pem, now),
+            caller.actor,
+        )
+        return renewed
+
+    async def leave_cluster(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
+        node_id = require_node(caller)
+        asked = control.RemoveNodeRequest(node=node_id, force=request.force)
+        return leaving.LeaveReply(message=(await remove_node(require_voter(self._voter), asked, caller.actor)).message)
+
+    async def read_raft(self, _request: host.ReadRaftRequest, caller: Caller) -> host.RaftMember:
+        voter = self._voter
+        return own_part(voter.member) if voter is not None else host.RaftMember(role="none")

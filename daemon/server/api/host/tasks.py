@@ -1,0 +1,92 @@
+"""Logs of the tasks of this host, and processes in them."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.agent.tasks.attachments import Attachments
+from daemon.agent.tasks.debug_containers import DebugContainers
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import Receive, Send
+from daemon.node.runtime_failures import refused
+from daemon.server.api.attach import serve_attach, serve_visit
+from daemon.server.api.debug import serve_debug
+from daemon.server.api.exec import serve_exec
+from daemon.server.api.log_search import LOG_BYTES_MAX, LOG_LINES_MAX, serve_search
+from daemon.state.tasks import ended
+from proto import host_pb2 as host
+from proto.rules import log_search
+from runtime.errors import NotFound
+from runtime.logs.choice import LogChoice
+from runtime.logs.lines import LogLines
+from runtime.logs.searching import Searches
+from runtime.runtime import Runtime
+
+LOG_LOOK_S = 0.1
+TASK_NEWS_S_MAX = 5.0  # who asks may have heard of a task before its host
+_STREAMS = {host.LOG_STREAM_BOTH: "", host.LOG_STREAM_STDOUT: "stdout", host.LOG_STREAM_STDERR: "stderr"}
+
+
+class TasksApi:
+    def __init__(self, runtime: Runtime, view: HostView, attachments: Attachments, debugging: DebugContainers) -> None:
+        self._runtime = runtime
+        self._view = view
+        self._attachments = attachments
+        self._debugging = debugging
+        self._searches = Searches()
+
+    async def read_log(self, request: host.ReadLogRequest, caller: Caller, send: Send) -> None:
+        task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
+        name = task.meta.name if task is not None else request.task_id
+        log = await self._log(request)
+        if log_search.is_asked(request.search):
+            await serve_search(self._searches, log, request, send)
+            return
+        chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
+        async for line in log:
+            chunk.lines.append(line)
+            size_bytes += len(line.text)
+            if len(chunk.lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX or not log.more_at_hand:
+                await send(chunk)
+                chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
+
+    async def _log(self, request: host.ReadLogRequest) -> LogLines:
+        """A follower is often here before the container is made, or the host has heard of the task: it waits."""
+        news_by = trio.current_time() + TASK_NEWS_S_MAX
+        while True:
+            try:
+                return self._runtime.read_log(request.task_id, follow=request.follow, choice=_choice(request))
+            except NotFound as error:
+                task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
+                comes = trio.current_time() < news_by if task is None else not ended(task)
+                if not request.follow or not comes:
+                    raise refused(error) from error
+            await trio.sleep(LOG_LOOK_S)
+
+    async def exec(self, receive: Receive, caller: Caller, send: Send) -> None:
+        first: host.ExecInput | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of an exec must contain the command")
+        if first.start.HasField("debug"):
+            await serve_debug(self._debugging, first.start, receive, send)
+        elif first.start.attach and not self._awaits(first.start.task_id):
+            await serve_visit(self._runtime, first.start, receive, send)
+        elif first.start.attach:
+            await serve_attach(self._runtime, self._attachments, self._knows, first.start, receive, send)
+        else:
+            await serve_exec(self._runtime, first.start, receive, send)
+
+    def _awaits(self, task_id: str) -> bool:
+        """Whether a task waits for who ran it; so does one that the host has yet to hear of."""
+        task = next((task for task in self._view.tasks if task.meta.id == task_id), None)
+        return task is None or task.spec.container.attached
+
+    def _knows(self, task_id: str) -> bool:
+        return any(task.meta.id == task_id for task in self._view.tasks)
+
+
+def _choice(request: host.ReadLogRequest) -> LogChoice:
+    stream = _STREAMS[request.stream]
+    return LogChoice(request.tail_lines, request.since_unix_ms, request.until_unix_ms, stream, request.share)

@@ -1,0 +1,64 @@
+"""Imports, exports, copies and leases of volumes."""
+
+from __future__ import annotations
+
+from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.serving import VolumeServing
+from daemon.leader.context import VoterContext, require_voter
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.caller import Caller, require_node
+from daemon.node.rpc.service import Receive, Send
+from proto import shipped_pb2 as shipped
+from proto import storage_pb2 as storage
+from proto import volume_data_pb2 as volume_data
+from storage.errors import StorageFailure
+from storage.following import KEPT_TOLD_MAX
+from storage.volumes import LocalVolumes
+
+
+class VolumesApi:
+    def __init__(
+        self, voter: VoterContext | None, volumes: LocalVolumes, serving: VolumeServing, imports: VolumeImports
+    ) -> None:
+        self._voter = voter
+        self._volumes = volumes
+        self._serving = serving
+        self._imports = imports
+
+    async def import_volume(self, receive: Receive, caller: Caller) -> volume_data.ImportVolumeReply:
+        first: volume_data.ImportVolumeRequest | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of an import must contain the volume")
+
+        async def archive() -> bytes | None:
+            while True:
+                message: volume_data.ImportVolumeRequest | None = await receive()
+                if message is None or message.end or message.data:
+                    return None if message is None else message.data
+
+        return await self._imports.run(first.start, archive)
+
+    async def export_volume(self, request: storage.ExportVolumeRequest, caller: Caller, send: Send) -> None:
+        await self._serving.export(request, send)
+
+    async def list_points(self, request: storage.CopyHeader, caller: Caller) -> storage.ListPointsReply:
+        return await self._serving.list_points(request, require_node(caller))
+
+    async def write_copy(self, receive: Receive, caller: Caller) -> storage.WriteCopyReply:
+        return await self._serving.write_copy(receive, require_node(caller))
+
+    async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
+        voter, node_id = require_voter(self._voter), require_node(caller)
+        voter.leading().leases.renew(node_id, request)  # a slow majority delays the answer, and must not end the claim
+        await voter.current_store()
+        return voter.leading().leases.renew(node_id, request)
+
+    async def promise(self, request: storage.PromiseRequest, caller: Caller) -> storage.PromiseReply:
+        return self._serving.promise(request, require_node(caller))
+
+    async def compare_volume(self, request: shipped.CompareVolumeRequest, caller: Caller) -> shipped.VolumeDifferences:
+        try:
+            kept = await self._volumes.compare(request.volume_id, request.tree)
+        except (StorageFailure, OSError) as error:
+            raise Refused(f"the volume cannot be read: {error}", Kind.NOT_POSSIBLE) from error
+        return shipped.VolumeDifferences(kept=kept[:KEPT_TOLD_MAX], kept_count=len(kept))

@@ -1,0 +1,85 @@
+"""The whole of stored objects by kind and name, without what is secret. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from google.protobuf.message import Message
+
+from daemon.node.errors import Kind, Refused
+from daemon.server.api.task_replies import fill_specs
+from daemon.state import lookup
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.schema import kind_of_table, without_secrets
+from raft.store import Store
+from spec.stored import WORDS
+
+Finder = Callable[[Store, str], Iterable[Message]]
+
+
+def inspect(store: Store, request: control.InspectRequest) -> control.InspectReply:
+    """All objects of that kind which the name means; with an empty name all of a kind that has no finder of its own.
+    Raises Refused where there is none of the name, or no such kind."""
+    row = WORDS.get(request.kind)
+    if row is None:
+        raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(WORDS))}")
+    find = _FINDERS.get(row.word)
+    found = list(find(store, request.name) if find is not None else _named(store, row.plural, request.name))
+    if not found and (request.name or find is not None):
+        raise Refused(f"there is no {request.kind} {request.name!r}", Kind.NOT_FOUND)
+    reply = control.InspectReply()
+    getattr(reply, row.plural).extend(map(without_secrets, found))
+    fill_specs(reply.tasks)
+    return reply
+
+
+def _named(store: Store, table: str, name: str) -> Iterable[Message]:
+    """By id, by NAME, by APP/NAME where it belongs to an app, or as files of other apps call it."""
+    kind = kind_of_table(table)
+    assert kind is not None, table
+    return [each for each in store.table(kind.message) if not name or name in _names(each)]
+
+
+def _names(stored: Any) -> set[str]:
+    names = {stored.meta.id, stored.meta.name}
+    if app := getattr(stored, "app", ""):
+        names.add(f"{app}/{stored.meta.name}")
+    if isinstance(stored, objects.Network | objects.Volume):
+        names.add(stored.shared_name or f"{stored.app}_{stored.meta.name}")
+    return names
+
+
+def _cluster(store: Store, name: str) -> Iterable[Message]:
+    return [each for each in store.table(objects.Cluster) if name in ("", each.meta.name, each.meta.id)]
+
+
+def _image(store: Store, name: str) -> Iterable[Message]:
+    def means(image: objects.Image) -> bool:
+        familiar = image.meta.name.removeprefix("docker.io/").removeprefix("library/")
+        return name in (image.meta.id, image.meta.name, image.manifest_digest, familiar)
+
+    return [image for image in store.table(objects.Image) if means(image)]
+
+
+def _file(kind: objects.FileKind.ValueType) -> Finder:
+    def find(store: Store, name: str) -> Iterable[Message]:
+        found = [file for file in store.table(objects.TaskFile) if file.kind == kind]
+        named = [file for file in found if name in (file.meta.id, file.meta.name)]
+        return sorted(named, key=lambda file: file.version)
+
+    return find
+
+
+# Kinds that have more names than others.
+_FINDERS: dict[str, Finder] = {
+    "app": lambda store, name: [lookup.find_app(store, name)],
+    "service": lambda store, name: lookup.find_services(store, name) if name else [],
+    "task": lookup.find_tasks,
+    "node": lambda store, name: [lookup.find_node(store, name)],
+    "cluster": _cluster,
+    "image": _image,
+    "secret": _file(objects.FILE_KIND_SECRET),
+    "config": _file(objects.FILE_KIND_CONFIG),
+}

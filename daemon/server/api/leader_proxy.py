@@ -1,0 +1,195 @@
+"""Operators may talk to any voter: one that does not lead passes their calls on to the one that does.
+
+The message bytes go through unread. The leader trusts the name of the operator that a voter passes on, because only a
+host of this cluster can call it with a node's certificate.
+
+A host that freezes while it leads keeps its connections. A call to it is given up once another host leads, and made
+again there where that does no harm. A call that cannot be made twice waits for a leader that answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.caller import BEHALF_KEY, CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
+from daemon.node.rpc.errors import NO_LEADER
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.relay import relay
+from daemon.node.rpc.service import Context, Method, Receive, Send
+from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
+from proto.process.grpc_trio import call
+from proto.rules.metadata import REGION, TENANT
+
+CALL_TIMEOUT_S = 60.0
+ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
+LOOK_S = 0.05
+WATCH_S = 0.25  # between looks at who leads while a call is under way
+ANSWER_S_MAX = 2.0  # of a host that works
+_SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+
+OVERTAKEN = (
+    "the host that led has stopped answering: whether this was done is not known. Look, and ask again if it was not"
+)
+STOPPED = "this host takes no part in the cluster's decisions: {fault}. Containers go on running"
+
+
+class Forwarder:
+    """Runs an operator's call here where this host leads, else on the leader."""
+
+    def __init__(
+        self,
+        leads: Callable[[], bool],
+        leader: Callable[[], Leader | None],
+        fault: Callable[[], str],
+        peers: Peers,
+        node_id: str,
+    ) -> None:
+        """`fault` says why this host takes no part in consensus; empty where it does."""
+        self._leads = leads
+        self._fault = fault
+        self._leader = leader
+        self._peers = peers
+        self._node_id = node_id
+        self._lost_s: float | None = None  # since when nobody is known to lead
+
+    def leader_heard(self) -> None:
+        """The next time without a leader is another one, also if no call has come in between."""
+        self._lost_s = None
+
+    async def redirect(
+        self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
+    ) -> bool:
+        """False: run it here. Raises Refused where nobody leads, AioRpcError with the leader's refusal."""
+        failed_s: float | None = None  # when the first try did
+        patient_until_s = trio.current_time() + ELECTION_S_MAX
+        while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
+            once = not method.is_repeatable(request)
+            if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
+                await trio.sleep(LOOK_S)
+                continue
+            work = partial(self._pass_on, leader, method, caller, context, receive, send, request)
+            try:
+                if await self._while_it_answers(leader, work, needs_leader=caller.has_account):
+                    return True
+                if once:
+                    raise Refused(OVERTAKEN, Kind.UNAVAILABLE)
+            except grpc.aio.AioRpcError as error:
+                failed_s = trio.current_time() if failed_s is None else failed_s
+                late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_overtaken(leader)
+                if error.code() != grpc.StatusCode.UNAVAILABLE:
+                    raise
+                if late or once:
+                    if await self._answers(leader):
+                        raise
+                    raise Refused(OVERTAKEN, Kind.UNAVAILABLE) from None
+                await trio.sleep(LOOK_S)
+        return False
+
+    async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
+        """Whether the work came to its end; else `leader` is frozen, and another host leads or, with `needs_leader`,
+        none that this host can reach."""
+        failure: Exception | None = None
+        ended = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._frozen, leader, nursery.cancel_scope, needs_leader)
+            try:
+                await work()
+            except Exception as error:
+                failure = error
+            ended = True
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        return ended
+
+    async def _frozen(self, leader: Leader, scope: trio.CancelScope, needs_leader: bool) -> None:
+        while True:
+            await trio.sleep(WATCH_S)
+            lost = needs_leader and self._leader() is None
+            if (lost or self._is_overtaken(leader)) and not await self._answers(leader):
+                scope.cancel()
+                return
+
+    def _is_overtaken(self, leader: Leader) -> bool:
+        known = self._leader()
+        return self._leads() or (known is not None and known.node_id != leader.node_id)
+
+    async def _still_leads(self, leader: Leader) -> bool:
+        """By its own word: this host learns of a leader's end a moment later. A refusal is left to the call itself."""
+        try:
+            return (await self._ask_who_leads(leader)).node_id == leader.node_id
+        except grpc.aio.AioRpcError as error:
+            return error.code() not in _SILENCE
+
+    async def _ask_who_leads(self, leader: Leader) -> FindLeaderReply:
+        stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
+        return await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
+
+    async def _answers(self, leader: Leader) -> bool:
+        try:
+            await self._ask_who_leads(leader)
+        except grpc.aio.AioRpcError as error:
+            return error.code() not in _SILENCE
+        return True
+
+    async def _pass_on(
+        self,
+        leader: Leader,
+        method: Method,
+        caller: Caller,
+        context: Context,
+        receive: Receive,
+        send: Send,
+        request: Any,
+    ) -> None:
+        channel = self._peers.channel(leader.node_id, leader.address, leader.api_port)
+        streams_in, streams_out = method.descriptor.client_streaming, method.descriptor.server_streaming
+        timeout_s = context.time_remaining()
+        if timeout_s is None and not streams_in and not streams_out:
+            timeout_s = CALL_TIMEOUT_S
+        reply = await relay(
+            channel,
+            method,
+            receive if streams_in else request,
+            send if streams_out else None,
+            metadata=_metadata(caller),
+            timeout=timeout_s,
+        )
+        if reply is not None:
+            await send(reply)
+
+    async def _awaited_leader(self, here_only: bool) -> Leader | None:
+        """Who leads; None: this host. Raises Refused where nobody does, when there has been time to elect somebody.
+        `here_only`: another host has passed the call on, so it goes no further."""
+        while True:
+            if self._leads():
+                self._lost_s = None
+                return None
+            leader = self._leader()
+            fault, now_s = self._fault(), trio.current_time()
+            if leader is not None and leader.node_id != self._node_id:
+                self._lost_s = None
+                if not here_only:
+                    return leader
+            elif self._lost_s is None:
+                self._lost_s = now_s
+            if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
+                raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
+            await trio.sleep(LOOK_S)
+
+
+def _metadata(caller: Caller) -> tuple[tuple[str, str], ...]:
+    of_regions = (REGION, caller.region), (BEHALF_KEY, caller.peer.on_behalf if caller.peer is not None else "")
+    usual = (CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)
+    return *usual, *(each for each in of_regions if each[1])
+
+
+def _was_forwarded(context: Context) -> bool:
+    return bool(forwarded_actor(context))

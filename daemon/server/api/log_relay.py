@@ -1,0 +1,319 @@
+"""What tasks wrote, from their hosts to an operator: all that there is in the order of its times, then what comes."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+import trio
+
+from daemon.access.rate_limits import Meter
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.errors import refusal
+from daemon.node.rpc.service import Send
+from daemon.server.api.log_merge import Source, merge
+from daemon.state import lookup
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import ended
+from proto import control_pb2 as control
+from proto import host_pb2 as host
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.process.grpc_trio import call
+from proto.rules import log_search
+from proto.rules.log_place import LogPlace
+from raft.store import Store
+
+logger = logging.getLogger(__name__)
+
+TASKS_MAX = 200
+STREAMS_PER_TASK = 0.5  # of a limited caller's quota
+FOLLOW_LOOK_S = 1.0
+OUTAGE_SAID_S = 5.0  # a daemon that is only restarted is not worth a word
+ANSWER_S_MAX = 10.0
+FIRST_ANSWER_S_MAX = 2.0  # where what comes is waited for: a host that is silent holds up the others no longer
+PassOn = Callable[[host.LogChunk], Awaitable[None]]
+
+
+class LogRelay:
+    """One request for logs; runs on any voter."""
+
+    def __init__(
+        self, context: VoterContext, store: Store, request: control.LogsRequest, send: Send, meter: Meter
+    ) -> None:
+        self._meter = meter
+        self._context = context
+        self._store = store
+        self._request = request
+        self._send = send
+        self._lock = trio.Lock()
+        self._places: dict[str, LogPlace] = {}  # by task, of what was merged and is to go on
+        self._search: log_search.Search | None = None
+        self._scanned_ns: dict[str, int] = {}  # by task
+        self._gone: list[objects.Task] = []  # tasks that have ended, and their logs are no more
+        self._unlogged: set[str] = set()  # ids of tasks whose logging has the driver none
+
+    async def run(self) -> None:
+        """Until all was sent. Raises Refused where a target is nothing."""
+        names = dict.fromkeys(filter(None, (self._request.target, *self._request.targets)))
+        if len(names) > TASKS_MAX:
+            raise Refused(f"logs are read of at most {TASKS_MAX} apps, services or tasks at once")
+        targets = [_target(self._store, name) for name in names]
+        found = self._find(targets)
+        tasks = found[-TASKS_MAX:]
+        if log_search.is_asked(self._request.search):
+            self._search = await _checked(self._request)
+            if len(found) > TASKS_MAX:
+                words = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
+                await self._send(self._note(found[0], words, incomplete=True))
+        if self._request.follow:
+            await self._follow(targets, tasks)
+        else:
+            await self._merge(tasks)
+
+    def _find(self, targets: Sequence[_Target]) -> list[objects.Task]:
+        """Reads their specs at once, since a task may be deleted with its revision while its log is read."""
+        tasks, none = _tasks_of(self._store, targets), objects.Logging.DRIVER_NONE
+        self._unlogged = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == none}
+        return tasks
+
+    async def _follow(self, targets: Sequence[_Target], tasks: list[objects.Task]) -> None:
+        following: set[str] = set()
+        tail_lines, revision = self._request.tail_lines, self._store.revision
+        if len(tasks) > 1:
+            over = {task.meta.id for task in tasks if ended(task)}
+            await self._merge(tasks)
+            following |= over
+
+        async def follow(task: objects.Task, task_status: trio.TaskStatus[None]) -> None:
+            task_status.started()
+            await self._log(task, tail_lines, self._pass_on, follow=True)
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                # Where the caller's streams do not suffice for all, those go first of which nothing was shown yet.
+                for task in sorted(tasks, key=lambda each: each.meta.id in self._places):
+                    if task.meta.id not in following:
+                        following.add(task.meta.id)
+                        await nursery.start(follow, task)
+                if 0 < self._request.until_unix_ms < clock.unix_ms():
+                    return
+                await trio.sleep(FOLLOW_LOOK_S)
+                if revision == self._store.revision:
+                    continue
+                if not any(target.exists(self._store) for target in targets):
+                    return
+                # Tasks that replace the first ones are followed too, each from its first line.
+                revision, tasks = self._store.revision, self._find(targets)
+                following &= {task.meta.id for task in tasks}
+                tasks, tail_lines = tasks[-TASKS_MAX:], -1
+
+    async def _pass_on(self, chunk: host.LogChunk) -> None:
+        if chunk.lines:
+            async with self._lock:
+                await self._send(chunk)
+
+    async def _merge(self, tasks: list[objects.Task]) -> None:
+        """All that there is, in the order of time."""
+        going_on = self._request.follow
+        sources: list[Source] = []
+        async with trio.open_nursery() as nursery:
+            for task in tasks:
+                send, receive = trio.open_memory_channel[host.LogChunk](0)
+                nursery.start_soon(self._feed, task, send)
+                answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
+                words = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
+                silent = None if going_on else self._note(task, f"the log ends here: {words}", incomplete=True)
+                sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
+            await merge(sources, self._send_merged)
+            nursery.cancel_scope.cancel()
+        if self._gone:
+            logs = "the log of a task that has ended is" if len(self._gone) == 1 else "the logs of ended tasks are"
+            await self._send(self._note(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
+
+    async def _send_merged(self, chunk: host.LogChunk) -> None:
+        if self._request.follow:
+            self._note_place(chunk)
+        await self._send(chunk)
+
+    def _note_place(self, chunk: host.LogChunk) -> None:
+        place = self._places.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
+        for line in chunk.lines:
+            if line.unix_ns:
+                place.is_new(line)
+
+    async def _feed(self, task: objects.Task, channel: trio.MemorySendChannel[host.LogChunk]) -> None:
+        with suppress(trio.BrokenResourceError):  # its host answers after it was given up
+            async with channel:
+                await self._log(task, self._request.tail_lines, channel.send, follow=False)
+
+    async def _log(self, task: objects.Task, tail_lines: int, pass_on: PassOn, *, follow: bool) -> None:
+        """Until the log ends; where it is followed, over restarts of its host's daemon."""
+        request = self._request
+        place = self._places.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
+        ask = host.ReadLogRequest(
+            task_id=task.meta.id,
+            follow=follow,
+            tail_lines=tail_lines,
+            since_unix_ms=request.since_unix_ms,
+            until_unix_ms=request.until_unix_ms,
+            stream=request.stream,
+            share=self._meter.share,
+        )
+        if self._search is not None:
+            ask.search.CopyFrom(request.search)
+        lost_s, said = 0.0, False
+        self._go_on(ask, place)
+        while True:
+            refused, heard = await self._read(task, ask, place, pass_on)
+            if refused is None:
+                return
+            logger.info("log of task %s: %s", task.meta.name, refused.message)
+            known = self._store.get(objects.Task, task.meta.id)
+            if not follow and self._is_gone(task, refused):
+                self._gone.append(task)
+                return
+            if request.follow and not follow and not ended(task):
+                return  # what keeps its log away is said when it is followed
+            if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
+                await pass_on(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
+                return
+            if heard:
+                lost_s, said = 0.0, False
+            elif lost_s >= OUTAGE_SAID_S and not said:
+                await pass_on(self._note(task, f"{refused.message}; the log goes on when its host answers again"))
+                said = True
+            await trio.sleep(FOLLOW_LOOK_S)
+            lost_s += FOLLOW_LOOK_S
+            self._go_on(ask, place)
+
+    def _go_on(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
+        """Asks for what follows that place, where something was read or searched before."""
+        read_unix_ms = place.begin_again()
+        if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(ask.task_id)):
+            # Lines of that millisecond may be before the tail.
+            read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
+        if read_unix_ms is not None:
+            ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
+
+    def _note(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
+        """To the operator, where the log should be: a line without a time."""
+        line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
+        chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
+        chunk.searched = self._search is not None
+        chunk.incomplete = incomplete and chunk.searched
+        return chunk
+
+    def _is_gone(self, task: objects.Task, refused: Refused) -> bool:
+        if not ended(task) or task.meta.id in self._unlogged:
+            return False
+        return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
+
+    async def _read(
+        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, pass_on: PassOn
+    ) -> tuple[Refused | None, bool]:
+        """Why it ended before its end, and whether there was an answer."""
+        heard, held = False, ExitStack()
+        try:
+            if task.meta.id in self._unlogged:
+                message = "nothing is kept of what it writes: its service's logging has the driver none"
+                raise Refused(message, Kind.NOT_FOUND)
+            node = self._context.node(task.node_id)
+            held.enter_context(self._meter.holding(STREAMS_PER_TASK))
+            await self._meter.pay()
+            calling: Any = self._context.host(node).ReadLog(ask)
+            held.callback(calling.cancel)
+            while (chunk := await call(calling.read())) is not grpc.aio.EOF:
+                heard = True
+                lines = await self._searched(chunk, node)
+                if not ask.search.newest_first:
+                    lines = [line for line in lines if place.is_new(line)]
+                if chunk.scanned_unix_ns:
+                    self._scanned_ns[task.meta.id] = chunk.scanned_unix_ns
+                if lines or self._search is not None:
+                    named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
+                    named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
+                    named.scanned_unix_ns = chunk.scanned_unix_ns
+                    await pass_on(named)
+        except Refused as refused:
+            return refused, heard
+        except grpc.aio.AioRpcError as error:
+            answer = refusal(error, "the call failed")
+            return self._lost(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
+        except ConnectionAbortedError as error:
+            return self._lost(task, str(error)), heard
+        finally:
+            held.close()
+        return None, heard
+
+    def _lost(self, task: objects.Task, reason: str) -> Refused:
+        name = self._context.node_name(task.node_id)
+        return Refused(f"the log ends here: host {name} does not answer: {reason}", Kind.UNAVAILABLE)
+
+    async def _searched(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
+        """A host of an older build sends all lines. Raises Refused where they cannot be searched here."""
+        search = self._search
+        if search is None or chunk.searched:
+            return chunk.lines
+        if search.pattern is not None:
+            raise Refused(f"host {node.meta.name} runs an older build, which cannot search logs; upgrade it")
+        return await trio.to_thread.run_sync(lambda: [line for line in chunk.lines if search.has_fields(line.text)])
+
+
+async def _checked(request: control.LogsRequest) -> log_search.Search:
+    try:
+        return await trio.to_thread.run_sync(lambda: log_search.checked(request.search, follow=request.follow))
+    except ValueError as error:
+        raise Refused(str(error)) from None
+
+
+@dataclass(frozen=True)
+class _Target:
+    """What a name meant when the call began. Its tasks are then found by index, in those apps alone."""
+
+    apps: Collection[tuple[str, str]]  # tenant and name
+    services: Collection[str] = ()  # by name; empty: all
+    has: Callable[[objects.Task], bool] | None = None  # where it names tasks
+
+    def tasks(self, store: Store) -> list[objects.Task]:
+        tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))
+        return list(filter(self.has, (each for each in tasks if not self.services or each.service in self.services)))
+
+    def exists(self, store: Store) -> bool:
+        if self.has is not None:
+            return bool(self.tasks(store))
+        if not self.services:
+            return any(store.table(objects.App).unique("name", app) for app in self.apps)
+        return any(
+            store.table(objects.Service).unique("name", (*app, name)) for app in self.apps for name in self.services
+        )
+
+
+def _target(store: Store, name: str) -> _Target:
+    """Of a task, service or app. Raises Refused."""
+    try:
+        tasks = lookup.find_tasks(store, name)
+    except Refused as refused:
+        is_app = any(name in (app.meta.name, app.meta.id) for app in store.table(objects.App))
+        if refused.kind is not Kind.NOT_FOUND or not is_app:
+            raise
+        app = lookup.find_app(store, name)
+        return _Target([(app.meta.tenant, app.meta.name)])
+    apps, slot = {(task.meta.tenant, task.app) for task in tasks}, name.rpartition("/")[2]
+    if tasks and tasks[0].meta.name == slot:
+        return _Target(apps, has=lambda task: task.meta.name == slot)
+    if tasks and tasks[0].meta.id.startswith(name) and name != tasks[0].service:
+        return _Target(apps, has=lambda task: task.meta.id == tasks[0].meta.id)
+    services = lookup.find_services(store, name)
+    return _Target({(each.meta.tenant, each.app) for each in services}, {each.meta.name for each in services})
+
+
+def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:
+    """Those that have had a host, each once, the oldest first."""
+    found = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
+    return sorted(found.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))

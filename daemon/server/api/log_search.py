@@ -1,0 +1,64 @@
+"""A host's answer to a search of one task's log."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Send
+from proto import host_pb2 as host
+from runtime.logs.lines import LogLines
+from runtime.logs.scan import Step
+from runtime.logs.searching import Searches
+
+LOG_LINES_MAX = 500  # in one message
+LOG_BYTES_MAX = 64 << 10  # the same, and one line or group
+BEAT_S = 1.0  # tells a search that waits for its turn from a host that is gone
+
+
+async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogRequest, send: Send) -> None:
+    """Also says how far the search has come, so that hits of other tasks need not wait for its end."""
+    lock = trio.Lock()
+
+    async def answer(lines: list[host.LogLine], scanned_unix_ns: int = 0) -> None:
+        async with lock:
+            await send(
+                host.LogChunk(task_id=request.task_id, lines=lines, searched=True, scanned_unix_ns=scanned_unix_ns)
+            )
+
+    async def found(step: Step) -> None:
+        lines: list[host.LogLine] = []
+        size_bytes = 0
+        for group in step.groups:
+            lines += group
+            size_bytes += sum(len(line.text) for line in group)
+            if len(lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX:
+                await answer(lines)
+                lines, size_bytes = [], 0
+        if lines or step.scanned_unix_ns:
+            await answer(lines, step.scanned_unix_ns)
+
+    async def beat() -> None:
+        while not await _within(BEAT_S, over):
+            await answer([])
+
+    over = trio.Event()
+    refused = None
+    async with trio.open_nursery() as nursery:
+        if not request.follow:
+            nursery.start_soon(beat)
+        try:
+            await searches.run(log, request.search, found)
+        except ValueError as error:
+            refused = Refused(str(error))
+        except OSError as error:
+            refused = Refused(f"the log cannot be read: {error}", Kind.NOT_POSSIBLE)
+        over.set()
+    if refused is not None:
+        raise refused
+
+
+async def _within(wait_s: float, event: trio.Event) -> bool:
+    with trio.move_on_after(wait_s):
+        await event.wait()
+    return event.is_set()

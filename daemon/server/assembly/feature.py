@@ -1,0 +1,27 @@
+"""What one feature adds to a host."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from daemon.access.dispatch import Around
+from daemon.access.exchange import Exchange
+from daemon.leader.loops import Loop
+from daemon.node.metrics import Collector
+
+
+@dataclass(frozen=True)
+class Feature:
+    """A handler is an object whose methods are named like those of a gRPC service (daemon/node/rpc/service.py)."""
+
+    starts: Sequence[Callable[..., Awaitable[None]]] = ()  # for `nursery.start`: the host's start waits for them
+    vital_loops: Sequence[Callable[[], Awaitable[None]]] = ()  # an error in one ends the daemon
+    side_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)  # restarted after an error
+    leader_loops: Sequence[Loop] = ()
+    followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
+    host_handlers: Sequence[object] = ()
+    control_handlers: Sequence[object] = ()
+    around_calls: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
+    exchanges: Mapping[str, Exchange] = field(default_factory=dict)  # by the kind of proof in ExchangeRequest
+    metrics: Sequence[Collector] = ()

@@ -1,0 +1,103 @@
+"""A host's way to the leader: its session, and the calls that it passes on."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from daemon.agent.agent import Agent
+from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.moved_leader import MovedLeader
+from daemon.agent.session.transport import Line, OwnLine, RemoteLine
+from daemon.leader.context import VoterContext
+from daemon.network.sites.directory import Paths
+from daemon.node.config.sections import Config
+from daemon.node.host.state_advice import state_advice, with_advice
+from daemon.node.host.view import HostView
+from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
+from daemon.node.rpc.peers import Peers
+from daemon.server.api.leader_proxy import Forwarder
+from daemon.server.assembly.voter_directory import Places
+from net.probes.socket import ProbeSocket
+
+
+class LeaderLink:
+    def __init__(
+        self,
+        config: Config,
+        node_id: str,
+        agent: Agent,
+        peers: Peers,
+        datagrams: ProbeSocket,
+        places: Places,
+        voter: VoterContext | None,
+        paths: Paths,
+    ) -> None:
+        self._node_id = node_id
+        self._peers = peers
+        self._datagrams = datagrams
+        self._voter = voter
+        self._moved = MovedLeader()
+        heartbeat_ms = config.timing.heartbeat_ms
+        self.connection = LeaderConnection(
+            agent,
+            node_id,
+            peers,
+            self._open_line,
+            self._known,
+            lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.witnesses())],
+            self._wait_changed,
+            heartbeat_ms,
+            SILENCE_HEARTBEATS_MAX * heartbeat_ms,
+            lambda: agent.view.count("node") if voter is None or not voter.has_vote else 0,
+            paths.learn_relay,
+        )
+        self.forwarder = Forwarder(
+            lambda: voter is not None and voter.leadership.current is not None,
+            self.leader,
+            lambda: _fault(voter, agent.view) if voter is not None else "",
+            peers,
+            node_id,
+        )
+
+    def leader(self) -> Leader | None:
+        """By consensus, else by the session."""
+        return self._known() or (self.connection.leader if self.connection.connected else None)
+
+    def other_leader(self) -> Leader | None:
+        """As `leader`, but never this host: its session may outlast its majority."""
+        leader = self.leader()
+        return leader if leader is not None and leader.node_id != self._node_id else None
+
+    def leader_moved(self, place: Leader) -> None:
+        """Only the leader of the session is believed, or any host could take its place."""
+        if self.connection.leader is not None and self.connection.leader.node_id == place.node_id:
+            self._moved.note(place)
+
+    def _known(self) -> Leader | None:
+        return self._moved.better(self._voter.leader() if self._voter is not None else None)
+
+    async def _wait_changed(self) -> None:
+        async with trio.open_nursery() as nursery:
+            if self._voter is not None:
+                nursery.start_soon(_then_cancel, self._voter.leadership.wait_changed, nursery.cancel_scope)
+            await self._moved.wait_changed()
+            nursery.cancel_scope.cancel()
+
+    def _open_line(self, to: Leader) -> Line:
+        if self._voter is not None and to.node_id == self._node_id:
+            return OwnLine(self._voter.serve_own_session, self._voter.leadership.answer_pulse)
+        stub: Any = self._peers.host(to.node_id, to.address, to.api_port)
+        return RemoteLine(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
+
+
+def _fault(voter: VoterContext, view: HostView) -> str:
+    status = voter.member.status()
+    return with_advice(status.error, state_advice(status, voter.identity, view))
+
+
+async def _then_cancel(wait: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+    await wait()
+    scope.cancel()

@@ -1,0 +1,245 @@
+"""The parts of a host in a cluster that several features use."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import trio
+
+from daemon.access.audit.index import AuditIndex
+from daemon.access.audit.recorder import Recorder
+from daemon.access.exchange import Exchange
+from daemon.access.revocation_cache import RevocationMemory
+from daemon.agent.agent import Agent
+from daemon.agent.disconnected import secret_cache
+from daemon.agent.disconnected.contact import Contact
+from daemon.agent.floating_addresses.agent import FloatingAgent
+from daemon.agent.floating_addresses.failsafe import Failsafe, leader_of
+from daemon.agent.garbage.agent import Collector
+from daemon.agent.garbage.observation import INCOMING
+from daemon.agent.images.agent import ImageAgent
+from daemon.agent.load.agent import LoadAgent
+from daemon.agent.network.agent import NetworkAgent
+from daemon.agent.project_files import ShippedAgent
+from daemon.agent.reports import Reports
+from daemon.agent.secrets import FileAgent
+from daemon.agent.tasks.attachments import Attachments
+from daemon.agent.tasks.container import ContainerHost
+from daemon.agent.tasks.etc_files import TaskFolders
+from daemon.agent.tasks.permissions import HostGuard
+from daemon.agent.tasks.restore_gate import DumpGate
+from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.usage.collector import UsageCollector
+from daemon.agent.volumes.agent import VolumeKeeper
+from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.presence import Presence
+from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.serving import VolumeServing
+from daemon.agent.volumes.usage import sample_volumes
+from daemon.leader.context import VoterContext, require_voter
+from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.events.archive import EventArchive
+from daemon.monitoring.events.log import EventLog
+from daemon.network.ingress.agent import ProxyAgent
+from daemon.network.ingress.secret_server import secret_sources
+from daemon.network.regions.controller import Exchange as RegionExchange
+from daemon.network.regions.links import Links
+from daemon.network.sites.agent import TunnelAgent
+from daemon.node.config.sections import Config
+from daemon.node.config.settings import proxy_settings
+from daemon.node.host.description import own_permissions
+from daemon.node.host.disk_space import Room
+from daemon.node.host.saved_view import SavedView
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.keys import private_key_pem
+from daemon.node.identity.own_renewal import is_out_of_date, sign_own
+from daemon.node.identity.renewal import Renewal
+from daemon.node.identity.site_key import public_site_key
+from daemon.node.metrics import Registry
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.trust import Trust
+from daemon.operations.backup.cluster.project_files import FileArchives
+from daemon.operations.backup.cluster.schedule import ScheduledBackups
+from daemon.operations.join.client import renew_by_join_port
+from daemon.server.api.task_file_contents import read_contents
+from daemon.server.assembly.leader_link import LeaderLink
+from daemon.server.assembly.voter_directory import Places
+from daemon.server.machine import Machine
+from daemon.workloads.images.pulls import ImagePulls
+from daemon.workloads.images.transfer_limits import Intake
+from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.objects_pb2 import Cluster
+from proto.process import clock
+from proto.process.grpc_trio import call
+
+
+class Parts:
+    """Builds them and starts nothing. `voter`, `audit`, `pulls` and `backups` are None on a worker."""
+
+    def __init__(
+        self,
+        config: Config,
+        machine: Machine,
+        identity: Identity,
+        view: HostView,
+        places: Places,
+        peers: Peers,
+        voter: VoterContext | None,
+        tunnel: TunnelAgent,
+    ) -> None:
+        self.config, self.machine, self.identity = config, machine, identity
+        self.view, self.places, self.peers, self.voter = view, places, peers, voter
+        self.tunnel, self.paths = tunnel, tunnel.paths
+        self.reports = reports = Reports(public_site_key(identity.key))
+        self.trust = Trust(identity)
+        self.metrics = Registry()
+        self.events = EventLog()
+        self.event_archive: EventArchive | None = None
+        self.audit_index: AuditIndex | None = None
+        if voter is not None:
+            folder = config.host.state_folder / "raft"  # so that they go when the host leaves its cluster
+            self.event_archive = EventArchive(voter.store, self.events, folder, machine.system.statvfs)
+            self.audit_index = AuditIndex(voter.store)
+        self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
+        self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
+        self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
+        self.regions = RegionExchange(voter, Links(voter, machine.sockets)) if voter is not None else None
+        self.attachments = Attachments()
+        self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
+        self.runtime = runtime = machine.runtime()
+        self.network = network = machine.network(voter.leadership.answer_pulse if voter is not None else None)
+        self.volumes = volumes = machine.volumes()
+        node_id = identity.node_id
+
+        room = Room(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
+        self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
+        self.pulls: ImagePulls | None = None
+        if voter is not None:
+            intake = Intake(voter.store, room, config.host.state_folder / INCOMING)
+            self.pulls = ImagePulls(voter, runtime.images, intake, images.changed)
+
+        network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
+        self.network_agent = network_agent
+        failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
+        self.contact = Contact(view, config.timing.heartbeat_ms, self._majority_silent_s)
+        self.agent = agent = Agent(
+            runtime,
+            network_agent,
+            images,
+            VolumeAgent(volumes, view, reports),
+            FloatingAgent(
+                machine.floating_addresses(),
+                view,
+                node_id,
+                config.timing.host_down_ms / 1000,
+                failsafe,
+                self._majority_silent_s,
+            ),
+            LoadAgent(view, reports, runtime.groups, network.inside),
+            view,
+            reports,
+            SavedView(config.host.state_folder),
+            TaskNotes(self.task_folders.notes),
+            places.own_address,
+            clock.unix_ms,
+            config.timing.withdraw_wait_ms_max,
+            self.contact,
+        )
+        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
+        self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
+
+        self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
+        self.backups: ScheduledBackups | None = None
+        if voter is not None:
+            self.backups = ScheduledBackups(config.backup, voter.member, identity, self.file_archives, clock.unix_ms)
+
+        self.subject = subject = Subject(
+            identity,
+            machine.system,
+            runtime,
+            network,
+            network_agent,
+            view,
+            self.renewal,
+            self.backups,
+            voter.member if voter is not None else None,
+            voter.leadership if voter is not None else None,
+            places.own_address,
+            lambda: link.connection.connected,
+            lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
+            tunnel,
+            config,
+        )
+        self.garbage = Collector(
+            config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
+        )
+        self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
+
+        sources = partial(secret_sources, voter, peers, link.leader, places.voters)
+        self.proxy = ProxyAgent(
+            proxy_settings(config), node_id, view, reports, sources, machine.proxy, self._copies("proxy")
+        )
+
+        holds = machine.holds()
+        host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
+        self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
+        self.presence = Presence(keeper.host, volumes, keeper.open, agent.may_still_write)
+        self.serving = VolumeServing(keeper.host, self.presence)
+        self.imports = VolumeImports(volumes, view, self.serving)
+        self.dump_gate = DumpGate(view, self.presence.open)
+        pools = [pool.name for pool in config.storage.pools]
+        self.usage = UsageCollector(view, runtime.groups, machine.system, pools, partial(sample_volumes, keeper.host))
+
+    def container_host(self) -> ContainerHost:
+        """What the agent starts and stops containers by."""
+        config, runtime, images, view = self.config, self.runtime, self.images, self.view
+        own_files = self._read_own_files if self.voter is not None else None
+        return ContainerHost(
+            runtime,
+            self.network,
+            self.volumes,
+            images,
+            FileAgent(
+                self.machine.secret_files(), view, self.peers, self.places.voters, own_files, self._copies("tasks")
+            ),
+            ShippedAgent(runtime, images, self.volumes, view, config.host.state_folder),
+            view,
+            self.task_folders,
+            self.agent.withdrawn,
+            self.agent.withdrawals_changed,
+            self.attachments,
+            HostGuard(view, own_permissions(config)),
+            self.proxy.routes_ready,
+            self.dump_gate.open,
+            self.keeper.fence_kill,
+            self.dump_gate,
+        )
+
+    def _copies(self, name: str) -> secret_cache.SealedCopies:
+        folder = self.config.host.state_folder / secret_cache.FOLDER / name
+        return secret_cache.SealedCopies(folder, private_key_pem(self.identity.key))
+
+    def _majority_silent_s(self) -> float:
+        return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0
+
+    def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
+        identity, store = self.identity, require_voter(self.voter).store
+        return read_contents(store, identity.cluster_id, identity.cluster_key, identity.node_id, task_id)
+
+    async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
+        identity = self.identity
+        if is_out_of_date(identity, clock.unix_ms()):
+            if self.voter is not None and len(self.voter.store.table(Cluster)):  # not if it has lost its state
+                own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
+                return RenewCertificateReply(certificate_pem=own)
+            return await renew_by_join_port(
+                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets, self.peers.address_of
+            )
+        to = self.link.leader()
+        if to is None:
+            raise ConnectionError("no leader is known")
+        return await call(self.peers.host(to.node_id, to.address, to.api_port).RenewCertificate(request))  # type: ignore[arg-type]

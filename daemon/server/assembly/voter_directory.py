@@ -1,0 +1,92 @@
+"""Where this host, the leader and the other voters are."""
+
+from __future__ import annotations
+
+import logging
+from itertools import chain
+
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.node.config.sections import Config
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity, KnownNode
+from daemon.node.identity.own_address import present_address
+from daemon.node.known_peers import believe_session
+from daemon.operations.join.client import known_node
+from proto import objects_pb2 as objects
+from proto.process import beat
+from proto.process.sockets import Sockets
+from raft.member import Member
+
+REMEMBER_INTERVAL_S = 30.0
+REMEMBER_SOON_S, REMEMBER_LEARNER_S = 1.0, 5.0  # while consensus has no leader here, which is usual for a learner
+
+logger = logging.getLogger(__name__)
+
+
+class Places:
+    """By the newest state that this host has, else as it remembers them."""
+
+    def __init__(self, config: Config, identity: Identity, view: HostView, sockets: Sockets) -> None:
+        self._sockets = sockets
+        self._config = config
+        self._identity = identity
+        self._view = view
+
+    def own_address(self) -> str:
+        """By which the others reach this host now."""
+        membership, own = self._identity.membership, self._identity.node_id
+        # Lazily: this is asked at each heartbeat, and others are looked at only after a change of address.
+        viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
+        others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))
+        return present_address(self._sockets, self._config.host.advertise_address, membership.address, others)
+
+    def leader_of(self, member: Member) -> Leader | None:
+        """As consensus knows it."""
+        status = member.status()
+        if status.leader_id is None or not status.quorum:
+            return None
+        node = member.store.get(objects.Node, status.leader_id)
+        if node is not None:
+            # The store learns a new address of ours from our own report.
+            address = self.own_address() if node.meta.id == self._identity.node_id else node.address
+            return Leader(node.meta.id, address, node.api_port)
+        for known in self._identity.membership.nodes:
+            if known.node_id == status.leader_id:
+                return Leader(known.node_id, known.address, known.api_port)
+        return None
+
+    def voters(self) -> list[Leader]:
+        """The other ones, which may know who leads; those with a vote first."""
+        own = self._identity.node_id
+        found = {
+            node.meta.id: Leader(node.meta.id, node.address, node.api_port)
+            for node in sorted(self._view.nodes, key=lambda node: not node.voter)
+            if node.role == objects.NODE_ROLE_VOTER
+        }
+        for known in self._identity.membership.nodes:
+            found.setdefault(known.node_id, Leader(known.node_id, known.address, known.api_port))
+        found.pop(own, None)
+        return list(found.values())
+
+    async def remember_voters(self, member: Member | None) -> None:
+        """Keeps them on disk for the next start, until cancelled."""
+        remembered: list[KnownNode] = []
+        while True:
+            nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]
+            own = self._view.node(self._identity.node_id)
+            if member is not None:
+                believe_session(member, self._view.nodes)
+            if nodes and nodes != remembered:
+                try:
+                    name = own.meta.name if own is not None else None
+                    await trio.to_thread.run_sync(self._identity.remember, nodes, name)
+                    remembered = nodes
+                except OSError as error:
+                    logger.warning("the places of the other hosts cannot be saved: %s", error)
+            status = member.status() if member is not None else None
+            if not remembered or (status is not None and not status.quorum and status.role != "learner"):
+                await beat.sleep(REMEMBER_SOON_S)
+            else:
+                await beat.sleep(REMEMBER_INTERVAL_S if status is None or status.quorum else REMEMBER_LEARNER_S)

@@ -1,0 +1,149 @@
+"""Runs everything of a host for as long as it belongs to a cluster."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+import trio
+
+from daemon.access.dispatch import dispatched
+from daemon.agent.volumes.disks import unmount_all
+from daemon.leader.context import VoterContext
+from daemon.leader.leadership import Leadership
+from daemon.network.sites.agent import TunnelAgent
+from daemon.network.sites.directory import Paths
+from daemon.network.sites.roster import load_roster
+from daemon.node.config.sections import Config
+from daemon.node.config.settings import raft_settings
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.own_renewal import renew_from_disk
+from daemon.node.identity.tls import NodeTls
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.service import CONTROL, HOST, methods_of
+from daemon.operations.rotation.resealing import check_seals
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.features import FEATURES
+from daemon.server.assembly.parts import Parts
+from daemon.server.assembly.voter_directory import Places
+from daemon.server.machine import Machine
+from proto.process import clock
+from proto.process.side_loops import keep_running
+from proto.store_pb2 import Transaction
+from raft.settings import Peer
+
+logger = logging.getLogger(__name__)
+
+FIRST_LEADERSHIP_S_MAX = 30.0
+
+
+@dataclass(frozen=True)
+class Running:
+    """A host that has started, and its methods of the two services by name."""
+
+    parts: Parts
+    host_methods: Mapping[str, Callable[..., Any]]
+    control_methods: Mapping[str, Callable[..., Any]]  # none on a worker
+
+
+class ClusterHost:
+    """One membership of this host in a cluster, from start or joining to stop or removal."""
+
+    def __init__(self, config: Config, identity: Identity, machine: Machine) -> None:
+        self._config = config
+        self._identity = identity
+        self._machine = machine
+        self._tls = NodeTls(identity)
+        self._view = HostView()
+        roster = load_roster(identity.folder, identity.cluster_id)
+        self._paths = Paths(identity.cluster_id, identity.node_id, self._view, roster)
+        self._places = Places(config, identity, self._view, machine.sockets)
+
+    async def run(
+        self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
+    ) -> bool:
+        """Runs until cancelled, or until the cluster has removed this host: then returns True, with all
+        tasks stopped. `first`: the transaction that begins a new cluster. Raises Refused, MemberFault."""
+        identity = self._identity
+        async with trio.open_nursery() as nursery:
+            peers = self._machine.peers(self._tls)
+            peers.address_of = self._paths.address_of
+            tunnel = TunnelAgent(identity, self._paths, self._machine.site_tunnel)
+            await nursery.start(tunnel.run)
+            voter = await self._start_member(nursery, peers, first) if identity.membership.voter else None
+            if first is not None:
+                identity.save()
+            parts = Parts(self._config, self._machine, identity, self._view, self._places, peers, voter, tunnel)
+            await nursery.start(parts.runtime.run)
+            await nursery.start(parts.network.run)
+            features = [feature for features_of in FEATURES for feature in features_of(parts)]
+            await _start(nursery, parts, features)
+            if voter is not None:
+                leadership = voter.leadership
+                nursery.start_soon(leadership.run, [loop for each in features for loop in each.leader_loops])
+                with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
+                    while first is not None and leadership.current is None:
+                        await leadership.wait_changed()
+            host = methods_of(HOST, [handler for each in features for handler in each.host_handlers])
+            task_status.started(Running(parts, host, _control_methods(voter, features) if voter is not None else {}))
+            await parts.agent.removed_from_cluster.wait()
+            logger.warning("this host was removed from the cluster; stopping its tasks")
+            await parts.agent.stop_all()
+            await parts.proxy.remove()
+            await parts.network_agent.remove()
+            await tunnel.remove()
+            nursery.cancel_scope.cancel()
+        await unmount_all(parts.keeper.host.holds)
+        return True
+
+    async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
+        config, identity = self._config, self._identity
+        known = [
+            Peer(node.node_id, node.address, node.raft_port)
+            for node in identity.membership.nodes
+            if node.node_id != identity.node_id
+        ]
+        settings = raft_settings(config, identity, first is not None, self._places.own_address())
+        settings = replace(settings, address_of=self._paths.address_of)
+        await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
+        member = self._machine.consensus(settings, known, self._tls)
+        await nursery.start(member.run)
+        if first is not None:
+            with trio.fail_after(FIRST_LEADERSHIP_S_MAX):
+                async for status in member.role_changes():
+                    if status.role == "leader":
+                        break
+                await member.propose(first, FIRST_LEADERSHIP_S_MAX)
+        leadership = Leadership(
+            member,
+            identity.node_id,
+            config.timing,
+            self._machine.sockets,
+            partial(check_seals, identity),
+            self._paths.address_of,
+        )
+        return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
+
+
+def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
+    handlers = methods_of(CONTROL, [handler for each in features for handler in each.control_handlers])
+    return dispatched(voter, handlers, [around for each in features for around in each.around_calls])
+
+
+async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
+    followers = [follower for each in features for follower in each.followers]
+    nursery.start_soon(parts.agent.run, parts.container_host(), followers)
+    parts.exchanges.update(item for each in features for item in each.exchanges.items())
+    for feature in features:
+        for collector in feature.metrics:
+            parts.metrics.collect(collector)
+        for start in feature.starts:
+            await nursery.start(start)
+        for loop in feature.vital_loops:
+            nursery.start_soon(loop)
+        for name, loop in feature.side_loops.items():
+            nursery.start_soon(keep_running, name, loop)

@@ -1,0 +1,328 @@
+"""The daemon: opens its socket, and runs a `ClusterHost` for as long as the host belongs to a cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, TextIO
+
+import trio
+
+from daemon.agent.disconnected import secret_cache
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.host import saved_view
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.tls import NodeTls
+from daemon.node.process.instance_lock import only_daemon
+from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
+from daemon.operations.join.earlier_state import EarlierState
+from daemon.operations.upgrade.daemon_lifecycle import Life
+from daemon.server.assembly.parts import Parts
+from daemon.server.cluster_host import ClusterHost, Running
+from daemon.server.local.api import LocalApi
+from daemon.server.local.disaster import set_aside
+from daemon.server.local.lost_identity import LostIdentity
+from daemon.server.machine import Machine
+from daemon.server.shutdown import say_goodbye
+from proto import objects_pb2 as objects
+from proto.process import clock, durable
+from proto.process.grpc_trio import Portal
+from proto.process.side_loops import keep_running
+from proto.rules.callers import Runs
+from proto.store_pb2 import Transaction
+
+logger = logging.getLogger(__name__)
+
+HAND_OVER_S_MAX = 3.0  # a stop waits no longer for another host to lead
+
+NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
+NOT_THERE_NOW = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
+
+
+class Fairwayd:
+    """One daemon; `run` serves until cancelled."""
+
+    def __init__(self, config: Config, machine: Machine) -> None:
+        self.parts: Parts | None = None
+        self.phase = "new"  # or "starting", "member", "removed"
+        self.life = Life(config.host, machine.versions())
+        self.earlier = EarlierState(config, machine.system.machine_id)
+        self.lost_identity = LostIdentity(config, machine)
+        self.copy_problem = ""  # the identity on disk is another host's, and is not used
+        self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
+        self._belongs = False  # to a cluster, by what is on disk
+        self._config = config
+        self._machine = machine
+        self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the part that runs, by name
+        self._nursery: trio.Nursery | None = None
+        self._belonging: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
+        self._removal: trio.Event | None = None  # of the part that runs; set when it has heard that it is removed
+        self._portal: Portal | None = None
+        self._local = LocalApi(config, self, machine)
+        self._only: TextIO | None = None  # held for as long as this process lives
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Raises Refused where the socket or a port cannot be had, MemberFault."""
+        clock.use(self._machine.clock)
+        self._only = await trio.to_thread.run_sync(only_daemon, self._config.host.run_folder)
+        await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
+        await trio.to_thread.run_sync(self.life.begin)
+        identity = await trio.to_thread.run_sync(self.lost_identity.load)
+        if identity is not None:
+            at_home = self._machine.sockets.is_own_address(identity.membership.address)
+            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, at_home)
+        local = self._local
+        async with trio.open_nursery() as nursery:
+            self._nursery, self._portal = nursery, self._machine.portal(nursery)
+            handlers = [
+                service_handler(LOCAL, local, self._portal),
+                service_handler(CONTROL, _Control(self), self._portal, self._redirect),
+            ]
+            names = [LOCAL.full_name, CONTROL.full_name]
+            async with self._machine.unix_server(self._config.socket_path, Gate(self.local_standing), handlers, names):
+                if self.copy_problem:
+                    logger.error("this host stays out of its cluster: %s", self.copy_problem)
+                elif identity is not None:
+                    self._belongs = True
+                    with self._start_under_way():
+                        await self.enter(identity, None)
+                if self._config.join.addresses and not self.copy_problem:
+                    nursery.start_soon(keep_running, "automatic joining", local.keep_joining)
+                logger.info("fairwayd is ready (%s)", self.phase)
+                task_status.started()
+                await trio.sleep_forever()
+
+    async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
+        """Starts everything that runs in a cluster; see daemon/server/local/api.py."""
+        assert self._nursery is not None
+        await trio.to_thread.run_sync(self.earlier.note_entered)
+        self.lost_identity.forget()
+        parts: Parts = await self._nursery.start(self._belong, identity, first)
+        return parts
+
+    @property
+    def leaving(self) -> bool:
+        """Whether this host has heard that it is removed, and has not yet cleaned up."""
+        return self._removal is not None and self._removal.is_set()
+
+    async def wait_left(self) -> None:
+        """Returns when this host's part in its cluster has ended."""
+        if self._belonging is not None:
+            await self._belonging[1].wait()
+
+    async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
+        """Ends this host's part in its cluster, if it has one, runs `change` on what is on disk, and begins
+        again with what is there then. Containers go on. Raises what `change` raises, after beginning again.
+        Goes on to its end when the caller is cancelled: the host would be left without its part."""
+        assert self._nursery is not None
+        results: list[Parts | Exception] = []
+        done = trio.Event()
+
+        async def run() -> None:
+            try:
+                results.append(await self._reenter(change))
+            except Exception as error:
+                results.append(error)
+            finally:
+                done.set()
+
+        self._nursery.start_soon(run)
+        await done.wait()
+        if isinstance(results[0], Exception):
+            raise results[0]
+        return results[0]
+
+    async def _reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
+        if self._belonging is not None:
+            scope, ended = self._belonging
+            scope.cancel()
+            await ended.wait()
+        with self._start_under_way():
+            try:
+                await change()
+            finally:
+                identity = await trio.to_thread.run_sync(self.lost_identity.load)
+                self._belongs = identity is not None
+                parts = await self.enter(identity, None) if identity is not None else None
+        if parts is None:
+            raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
+        return parts
+
+    async def wait_started(self) -> None:
+        """Returns when no part in a cluster is being started from what is on disk."""
+        while self._starting is not None:
+            await self._starting.wait()
+
+    @contextlib.contextmanager
+    def _start_under_way(self) -> Iterator[None]:
+        """Until its end the host has no part in a cluster, and yet is no new one."""
+        self._starting = started = trio.Event()
+        before, self.phase = self.phase, "starting"
+        try:
+            yield
+        finally:
+            if not self._belongs:
+                self.phase = "new" if before == "member" else before  # its identity may be gone by now
+            self._starting = None
+            started.set()
+
+    def consensus_stalled_s(self) -> float:
+        """For the watchdog."""
+        return self.parts.voter.member.stalled_s() if self.parts is not None and self.parts.voter is not None else 0.0
+
+    async def hand_over(self) -> None:
+        """Before a stop: the cluster is told, and another voter leads without an election; in bounded time."""
+        if self.parts is not None:
+            await say_goodbye(self.parts, self.life)
+        if self.parts is not None and self.parts.voter is not None:
+            with trio.move_on_after(HAND_OVER_S_MAX):
+                await self.parts.voter.leadership.hand_over()
+
+    async def _belong(self, identity: Identity, first: Transaction | None, task_status: trio.TaskStatus[Parts]) -> None:
+        ended = trio.Event()
+        try:
+            await self._belong_until_ended(identity, first, ended, task_status)
+        finally:
+            if self.leaving and not self._belongs:
+                self.phase = "removed"  # only now: whoever waits for it may join again at once
+            self._belonging = self._removal = None
+            ended.set()
+
+    async def _belong_until_ended(
+        self, identity: Identity, first: Transaction | None, ended: trio.Event, task_status: trio.TaskStatus[Parts]
+    ) -> None:
+        assert self._portal is not None and self._nursery is not None
+        async with trio.open_nursery() as nursery:
+            self._belonging = nursery.cancel_scope, ended
+            host = ClusterHost(self._config, identity, self._machine)
+
+            async def run(task_status: trio.TaskStatus[Running]) -> None:
+                removed = await host.run(first, task_status=task_status)
+                if removed:
+                    await trio.to_thread.run_sync(self._leave, identity)
+                    nursery.cancel_scope.cancel()
+
+            running: Running = await nursery.start(run)
+            parts, self._control = running.parts, running.control_methods
+            self._removal = parts.agent.removed_from_cluster
+            await nursery.start(self.life.report, parts.reports)
+            handlers = [
+                service_handler(CONTROL, _Control(self), self._portal, self._redirect),
+                service_handler(HOST, SimpleNamespace(**running.host_methods), self._portal),
+            ]
+            async with self._machine.port_server(
+                self._config.api.listen_address,
+                self._config.api.port,
+                NodeTls(identity),
+                Gate(self.standing),
+                handlers,
+                [CONTROL.full_name, HOST.full_name],
+            ):
+                self.parts, self.phase, self._belongs = parts, "member", True
+                nursery.start_soon(parts.link.connection.run)
+                task_status.started(parts)
+                try:
+                    if parts.voter is not None:
+                        await self._local.repairs.wait_due(parts)
+                        self._nursery.start_soon(self._local.repairs.repair, parts)
+                    await trio.sleep_forever()
+                finally:
+                    self.parts = None
+
+    def _leave(self, identity: Identity) -> None:
+        """Forgets the cluster that removed this host; its raft state is kept once, for a person."""
+        self._belongs = False
+        self.earlier.note_left(identity.membership.cluster_name)
+        identity.forget()
+        set_aside(self._config.host.state_folder / "raft")
+        secret_cache.remove_all(self._config.host.state_folder)
+        for name in saved_view.FILES:
+            (self._config.host.state_folder / name).unlink(missing_ok=True)
+        if self._config.host.state_folder.exists():
+            durable.sync(self._config.host.state_folder)
+
+    # ---- who may call what ---------------------------------------------------------------------------
+
+    def local_standing(self) -> Standing:
+        """For who calls through the Unix socket."""
+        return Standing(None, lambda _: None, votes=self.parts is None or self.parts.voter is not None)
+
+    def standing(self) -> Standing:
+        """For who calls by the API port."""
+        parts = self._require_parts()
+        leads = parts.voter is not None and parts.voter.leadership.current is not None
+        return Standing(
+            parts.identity.cluster_id,
+            partial(_known_node, parts, leads),
+            leads,
+            trust=parts.trust,
+            refuse_revoked=parts.revocations.check,
+        )
+
+    def _require_parts(self) -> Parts:
+        if self.parts is None and self._belongs:
+            raise Refused(NOT_THERE_NOW, Kind.UNAVAILABLE)
+        if self.parts is None and self.lost_identity.damage:
+            raise Refused(f"{self.lost_identity.damage}; `fairway status` says what to do", Kind.NOT_POSSIBLE)
+        if self.parts is None:
+            raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
+        return self.parts
+
+    async def _redirect(
+        self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
+    ) -> bool:
+        parts = self._require_parts()
+        runs, voter = method.rule.runs, parts.voter
+        # Without a vote, the store may be too old to know an account's rights.
+        if voter is not None and runs is Runs.ANY_VOTER and (not caller.has_account or voter.has_vote):
+            return False
+        if voter is not None and runs is Runs.CURRENT_VOTER and await voter.is_up_to_date():
+            return False
+        forwarder = parts.link.forwarder
+        return await forwarder.redirect(method, caller, context, receive, send, request)
+
+    def control_method(self, name: str) -> Callable[..., Any]:
+        """Raises Refused on a host that cannot lead."""
+        if self._require_parts().voter is None:
+            raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
+        return self._control[name]
+
+
+def keep_private(state_folder: Path) -> None:
+    """It holds environment variables and the data of all tasks. Raises Refused."""
+    try:
+        state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        state_folder.chmod(0o700)
+    except OSError as error:
+        raise Refused(f"cannot use {state_folder}: {error.strerror}; see [host] state_folder") from error
+
+
+def _known_node(parts: Parts, leads: bool, node_id: str) -> objects.Node | None:
+    """By the newest state at hand. The store of a host that could vote, but does not, may be old; with a fault it
+    is empty."""
+    voter = parts.voter
+    if voter is not None and (leads or not parts.link.connection.connected):
+        status = voter.member.status()
+        if not (status.error or status.lacks_state):
+            return voter.store.get(objects.Node, node_id)
+    return parts.agent.view.node(node_id)
+
+
+class _Control:
+    """The control API whose parts come and go with the membership."""
+
+    def __init__(self, daemon: Fairwayd) -> None:
+        self._daemon = daemon
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return partial(self._call, name)
+
+    async def _call(self, name: str, *arguments: Any) -> Any:
+        return await self._daemon.control_method(name)(*arguments)

@@ -1,0 +1,453 @@
+"""What root on a host asks of its own daemon: begin a cluster, join one, say how it is."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Awaitable, Callable, Collection, MutableMapping
+from typing import Protocol
+
+import trio
+
+from daemon.monitoring.doctor.cluster_check import Consultation, alone
+from daemon.monitoring.doctor.findings.builders import error
+from daemon.monitoring.doctor.host_check import Examiner
+from daemon.node.config.checks import labels_in
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.description import fairway_version
+from daemon.node.host.listeners import THE_KERNEL
+from daemon.node.host.state_advice import consensus_problem, state_advice, with_advice
+from daemon.node.host.system import System
+from daemon.node.identity import tokens
+from daemon.node.identity.identity import Identity
+from daemon.node.identity.network_settings import VXLAN_PORT
+from daemon.node.rpc.caller import Caller
+from daemon.node.rpc.service import Receive
+from daemon.operations.join.auto_join import LOOK_S, AutoJoin
+from daemon.operations.join.client import cas_at, join_cluster
+from daemon.operations.join.earlier_state import EarlierState
+from daemon.operations.join.initialise import initialise
+from daemon.server.api.admin_contexts import create_context
+from daemon.server.assembly.parts import Parts
+from daemon.server.local.disaster import LocalDisaster, set_aside
+from daemon.server.local.leaving import ask_to_leave
+from daemon.server.local.lost_identity import LostIdentity
+from daemon.server.local.lost_state import Repairs, lacks_state
+from daemon.server.local.own_images import own_images
+from daemon.server.machine import Machine
+from net.addresses import tunnel_mac
+from net.errors import KernelRefused
+from proto import contexts_pb2 as contexts
+from proto import control_pb2 as control
+from proto import doctor_pb2 as doctor
+from proto import garbage_pb2 as garbage
+from proto import leaving_pb2 as leaving
+from proto import objects_pb2 as objects
+from proto.formats.authorities import all_fingerprints, fingerprints
+from proto.process import clock, side_loops
+from proto.store_pb2 import Transaction
+from raft.features import FEATURE_LEVEL, level
+
+
+class Membership(Protocol):
+    """The daemon as this API sees it (fairwayd.py)."""
+
+    @property
+    def parts(self) -> Parts | None: ...
+
+    @property
+    def phase(self) -> str: ...
+
+    @property
+    def leaving(self) -> bool: ...
+
+    @property
+    def earlier(self) -> EarlierState: ...
+
+    @property
+    def lost_identity(self) -> LostIdentity: ...
+
+    @property
+    def copy_problem(self) -> str: ...
+
+    async def wait_started(self) -> None:
+        """Returns when no part in a cluster is being started from what is on disk."""
+
+    async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
+        """Starts everything that runs in a cluster."""
+
+    async def wait_left(self) -> None:
+        """Returns when nothing runs any more that belongs to a cluster."""
+
+    async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
+        """Ends this host's part in the cluster, changes what is on disk, begins it again."""
+
+
+logger = logging.getLogger(__name__)
+
+_INSIDE = ("starting", "member")  # phases
+START_S_MAX = 20.0  # for a start or a removal that is under way, before one is told to try again
+
+
+class LocalApi:
+    """The Local service."""
+
+    def __init__(self, config: Config, membership: Membership, machine: Machine) -> None:
+        self._machine = machine
+        self._config = config
+        self._membership = membership
+        self._changing = trio.Lock()
+        self._started_s = clock.monotonic_s()
+        self._lost = membership.lost_identity
+        self.repairs = Repairs(lambda: membership.parts, membership.reenter, self._changing)
+        self._disaster = LocalDisaster(config, membership, machine)
+        self._auto_join = AutoJoin(config, machine.discovery(), machine.sockets)
+
+    async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
+        async with self._changing:
+            await self._require_settled("initialise")
+            self._require_new("initialise")
+            if self._lost.damage:
+                problem = await trio.to_thread.run_sync(self._lost.problem)
+                raise Refused(f"cannot initialise: {problem}", Kind.NOT_POSSIBLE)
+            await self._require_free_ports("initialise")
+            await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
+            description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
+            self._add_labels(request.labels)
+            new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets)
+            await trio.to_thread.run_sync(self._lost.set_state_aside)
+            # A try that failed half-way may have left a log that belongs to no cluster.
+            await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
+            new.identity.write_keys()
+            await self._membership.enter(new.identity, new.transaction)
+            return new.reply
+
+    async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
+        async with self._changing:
+            await self._require_settled("join")
+            if await self._may_join_again(request):
+                parts = await self._membership.reenter(lambda: self._join_again(request))
+                return _joined(parts.identity, [])
+            self._require_new("join")
+            return await self._join_as_new(request)
+
+    async def _join_as_new(self, request: control.JoinClusterRequest) -> control.JoinClusterReply:
+        await self._require_free_ports("join")
+        await trio.to_thread.run_sync(self._lost.make_way)
+        if self._config.join.addresses:
+            await trio.to_thread.run_sync(self._membership.earlier.claim_key)
+        if await trio.to_thread.run_sync(self._lost.is_lost):
+            request.node_name = request.node_name or await trio.to_thread.run_sync(self._lost.name)
+        identity, warnings = await self._join(request, self._lost.set_state_aside)
+        return _joined((await self._membership.enter(identity, None)).identity, warnings)
+
+    async def keep_joining(self) -> None:
+        """Has this host join by `[join] addresses` whenever it is in no cluster, until cancelled."""
+        await self._auto_join.run(self._wait_outside, self._join_by_itself)
+
+    async def _wait_outside(self) -> str:
+        while True:
+            async with self._changing:  # what a command under way has written is no earlier state
+                if self._membership.phase not in _INSIDE:
+                    return await trio.to_thread.run_sync(self._obstacle)
+            await self._membership.wait_left()
+            await trio.sleep(LOOK_S)
+
+    def _obstacle(self) -> str:
+        return self._lost.damage or self._membership.earlier.obstacle()
+
+    async def _join_by_itself(self, request: control.JoinClusterRequest) -> None:
+        async with self._changing:
+            obstacle = await trio.to_thread.run_sync(self._obstacle)
+            if obstacle or self._membership.phase in _INSIDE:
+                return  # an operator was quicker
+            reply = await self._join_as_new(request)
+        logger.info("this host has joined the cluster %s by %s", reply.cluster_name, request.address)
+        for warning in reply.warnings:
+            logger.warning("%s", warning)
+
+    def _add_labels(self, labels: MutableMapping[str, str]) -> None:
+        """Those of the settings; a command's own win."""
+        labels.update({**labels_in(self._config.join.labels), **labels})
+
+    async def _join(
+        self, request: control.JoinClusterRequest, before_saving: Callable[[], None] = lambda: None
+    ) -> tuple[Identity, list[str]]:
+        self._add_labels(request.labels)
+        description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
+        sockets = self._machine.sockets
+        return await join_cluster(self._config, request, description, clock.unix_ms(), sockets, before_saving)
+
+    async def _may_join_again(self, request: control.JoinClusterRequest) -> bool:
+        """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""
+        parts = self._membership.parts
+        if parts is None or parts.link.connection.connected:
+            return False
+        if parts.voter is not None and parts.voter.member.status().quorum:
+            return False
+        own, cluster = fingerprints(parts.identity.ca_pem), parts.view.cluster
+        if tokens.parse(request.token).ca_sha256 in (*own, *(all_fingerprints(cluster) if cluster else ())):
+            return True
+        try:  # the token may be from after a rotation that this host has missed
+            port, sockets = self._config.join.port, self._machine.sockets
+            return own[-1] in await cas_at(request.address, port, request.token, clock.unix_ms(), sockets)
+        except Refused:
+            return False
+
+    async def _join_again(self, request: control.JoinClusterRequest) -> None:
+        """With the key that the host has, so it stays the same node; containers go on."""
+        await self._join(request)
+        await trio.to_thread.run_sync(set_aside, self._config.host.state_folder / "raft")
+
+    async def restore(self, receive: Receive, caller: Caller) -> control.RestoreReply:
+        async with self._changing:
+            await self._require_settled("restore")
+            parts = self._membership.parts
+            if parts is not None and not lacks_state(parts):
+                raise _still_a_member(parts)
+            return await self._disaster.restore(receive)
+
+    async def recover(self, request: control.RecoverRequest, caller: Caller) -> control.RecoverReply:
+        async with self._changing:
+            await self._require_settled("recover")
+            return await self._disaster.recover(request)
+
+    async def create_context(
+        self, request: contexts.CreateContextRequest, _caller: Caller
+    ) -> contexts.CreateContextReply:
+        await self._require_settled("create a context")
+        voter = self._member("create a context").voter
+        if voter is None:
+            raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
+        return await create_context(voter, request)
+
+    async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
+        parts = self._membership.parts
+        if parts is not None and parts.voter is not None:
+            return await Consultation(parts.voter, parts.doctor).ask(request.hosts_max)
+        if parts is not None:
+            return alone(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
+        examined, name = await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname()
+        if await trio.to_thread.run_sync(self._lost.is_lost):
+            lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
+            return alone(examined, name, member=False, why=lost)
+        return alone(examined, name, member=False)
+
+    async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
+        async with self._changing:
+            await self._require_settled("leave")
+            parts = self._membership.parts
+            if parts is None:
+                return await self._leave_without_identity(request)
+            message = await ask_to_leave(parts, request)
+            await self._membership.wait_left()
+            return leaving.LeaveReply(message=message)
+
+    async def _leave_without_identity(self, request: leaving.LeaveRequest) -> leaving.LeaveReply:
+        if not (problem := await trio.to_thread.run_sync(self._lost.problem)):
+            raise Refused("this host belongs to no cluster", Kind.NOT_POSSIBLE)
+        if not request.force:
+            raise Refused(problem, Kind.NOT_POSSIBLE)
+        await trio.to_thread.run_sync(self._lost.give_up)
+        return leaving.LeaveReply(
+            message="The cluster was not told. Containers run on until this host is in a cluster again; volumes stay."
+        )
+
+    async def check_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
+        parts = self._membership.parts
+        if parts is not None:
+            examined, name = await parts.doctor.examine(), parts.identity.membership.node_name
+        else:
+            examined, name = await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname()
+        reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
+        for finding in examined.findings:
+            reply.findings.add(where=name).MergeFrom(finding)
+        return reply
+
+    async def _require_free_ports(self, what: str) -> None:
+        try:
+            taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
+        except KernelRefused:  # it does not tell who listens: then the ports themselves do, a little later
+            return
+        if taken:
+            raise Refused(
+                f"cannot {what}: other programs have ports that fairwayd needs: {', '.join(taken)}; stop them, or give "
+                "fairwayd others in [api], [raft] and [join] of its settings",
+                Kind.CONFLICT,
+            )
+
+    async def _require_overlay_port(self, port: int) -> None:
+        try:
+            owner = await trio.to_thread.run_sync(self._machine.system.udp_port_owner, port)
+        except KernelRefused:
+            return
+        if owner not in ("", THE_KERNEL):  # VXLAN devices can share a port
+            raise Refused(
+                f"cannot initialise: {owner} has {port}/udp, the port of the overlay; stop it, or choose another "
+                "port with --vxlan-port",
+                Kind.CONFLICT,
+            )
+
+    async def _require_settled(self, what: str) -> None:
+        """A member that is just starting has no part in its cluster yet, and is no new host for that: what begins
+        anew would take away the state that is being read. Nor is a removed host, until it has cleaned up."""
+        if problem := self._membership.copy_problem:
+            raise Refused(f"cannot {what} on this host: {problem}", Kind.NOT_POSSIBLE)
+        with trio.move_on_after(START_S_MAX):
+            await self._membership.wait_started()
+            if self._membership.leaving:
+                await self._membership.wait_left()
+        if self._membership.leaving:
+            raise Refused(
+                f"cannot {what}: this host was removed from its cluster and is still stopping its tasks; "
+                "nothing was changed: try again in a moment",
+                Kind.NOT_POSSIBLE,
+            )
+        if self._membership.phase == "starting":
+            raise Refused(
+                f"cannot {what}: this host belongs to a cluster, and its fairwayd has not yet started its part in it; "
+                "nothing was changed: try again in a moment, and see the daemon's log if this stays so",
+                Kind.NOT_POSSIBLE,
+            )
+
+    def _require_new(self, what: str) -> None:
+        parts = self._membership.parts
+        if parts is not None and (problem := _consensus_problem(parts)) and lacks_state(parts):
+            raise Refused(f"cannot {what}: this host belongs to a cluster, and {problem}", Kind.NOT_POSSIBLE)
+        if parts is not None:
+            raise Refused(
+                f"cannot {what}: this host belongs to cluster {parts.identity.membership.cluster_name!r} as "
+                f"{parts.identity.membership.node_name!r}; remove it there first with `fairway node rm`",
+                Kind.NOT_POSSIBLE,
+            )
+
+    async def list_own_images(self, request: control.ListImagesRequest, _caller: Caller) -> control.ListImagesReply:
+        parts = self._member("list images")
+        return await own_images(
+            parts.runtime, parts.view.images, parts.identity.node_id, with_project_files=request.all
+        )
+
+    async def read_own_space(self, request: garbage.ReadSpaceRequest, _caller: Caller) -> garbage.HostSpace:
+        parts = self._member("read what is on the disks", request.nodes)
+        reply = await parts.garbage.space(request.items)
+        reply.node = parts.identity.membership.node_name
+        return reply
+
+    async def collect_own_garbage(
+        self, request: garbage.CollectGarbageRequest, _caller: Caller
+    ) -> garbage.CollectedGarbage:
+        parts = self._member("prune", request.nodes)
+        reply = await parts.garbage.collect(request, alone=True)
+        reply.node = parts.identity.membership.node_name
+        return reply
+
+    def _member(self, what: str, nodes: Collection[str] = ()) -> Parts:
+        """This host's part in its cluster. `nodes`: whom the caller asks about, if not this host alone."""
+        parts = self._membership.parts
+        if parts is None:
+            raise Refused(f"cannot {what}: this host belongs to no cluster", Kind.NOT_POSSIBLE)
+        own = {parts.identity.node_id, parts.identity.membership.node_name}
+        if others := sorted(set(nodes) - own):
+            raise Refused(f"cannot {what} on {', '.join(others)}: only this host can be asked now", Kind.UNAVAILABLE)
+        return parts
+
+    async def status(self, _request: control.LocalStatusRequest, caller: Caller) -> control.LocalStatusReply:
+        reply = control.LocalStatusReply(
+            phase=self._membership.phase,
+            fairway_version=fairway_version(),
+            uptime_ms=int((clock.monotonic_s() - self._started_s) * 1000),
+            raft_role="none",
+            feature_level=FEATURE_LEVEL,
+        )
+        parts = self._membership.parts
+        if parts is not None:
+            _describe_member(reply, parts)
+        elif reply.phase not in _INSIDE and (self._config.join.addresses or self._membership.copy_problem):
+            reply.auto_join = True
+            reply.message = (
+                f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
+            )
+        outside = parts is None and reply.phase not in _INSIDE and not self._membership.copy_problem
+        if outside and (lost := await trio.to_thread.run_sync(self._lost.problem)):
+            reply.identity_lost = True
+            waits = "" if self._lost.damage else reply.message
+            reply.message = f"This host cannot enter its cluster: {lost}. {waits}".rstrip()
+        return reply
+
+
+def _consensus_problem(parts: Parts) -> str:
+    if parts.voter is None:
+        return ""
+    status = parts.voter.member.status()
+    problem = consensus_problem(status, parts.link.connection.connected)
+    return with_advice(problem, state_advice(status, parts.identity, parts.view))
+
+
+def _still_a_member(parts: Parts) -> Refused:
+    """For a restore, which would discard a state that is in use."""
+    membership, raft = parts.identity.membership, parts.config.host.state_folder / "raft"
+    if parts.voter is not None and not parts.places.voters():
+        advice = (
+            f"To discard its present state, stop fairwayd, rename {raft}, start fairwayd and restore again; its "
+            "volumes stay"
+        )
+    else:
+        advice = "Restore on a new host, or on a voter that has lost its state, and only if no voter has the state"
+    return Refused(
+        f"cannot restore: this host belongs to cluster {membership.cluster_name!r} as {membership.node_name!r}. "
+        f"{advice}",
+        Kind.NOT_POSSIBLE,
+    )
+
+
+def _describe_newcomer(system: System) -> objects.NodeDescription:
+    """With the networks that the cluster's address pools would hide."""
+    description = system.describe()
+    for network in system.networks():
+        description.routes.add(cidr=network.cidr, device=network.device)
+    return description
+
+
+def _joined(identity: Identity, warnings: list[str]) -> control.JoinClusterReply:
+    return control.JoinClusterReply(
+        cluster_id=identity.cluster_id,
+        cluster_name=identity.membership.cluster_name,
+        node_id=identity.node_id,
+        voter=identity.membership.voter,
+        warnings=warnings,
+    )
+
+
+def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
+    membership = parts.identity.membership
+    reply.cluster_id, reply.node_id = membership.cluster_id, membership.node_id
+    reply.node_name = membership.node_name
+    view = parts.agent.view
+    reply.revision = view.revision
+    reply.task_count = sum(task.status.state == objects.TASK_STATE_RUNNING for task in view.tasks)
+    reply.quorum = parts.link.connection.connected
+    if view.cluster is not None:
+        reply.cluster_feature_level = level(view.cluster.feature_level)
+    if parts.voter is not None:
+        status = parts.voter.member.status()
+        reply.raft_role = status.role
+        reply.leader_id = status.leader_id or ""
+        reply.quorum = status.quorum
+        reply.revision = status.applied_revision
+        reply.message = _consensus_problem(parts)
+    elif parts.link.connection.leader is not None and parts.link.connection.connected:
+        reply.leader_id = parts.link.connection.leader.node_id
+    works = {
+        reply.PART_LEADER_SESSION: parts.link.connection.connected,
+        reply.PART_CONSENSUS: reply.quorum,
+        reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
+        reply.PART_NETWORK: parts.agent.network_applied(),
+        reply.PART_SIDE_LOOPS: not side_loops.failing(),
+    }
+    reply.not_working.extend(part for part, well in works.items() if not well)
+    problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
+    problems.append(parts.agent.network_error())
+    if parts.backups is not None:
+        problems.append(parts.backups.problem)
+    reply.message = "; ".join(problem for problem in problems if problem)

@@ -1,0 +1,176 @@
+"""What root does on one host after a disaster: restore a backup, recover a survivor."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import tempfile
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import BinaryIO, Protocol
+
+import trio
+
+from daemon.node.config.sections import Config
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.identity import IdentityBroken
+from daemon.node.rpc.service import Receive
+from daemon.operations.backup.cluster.in_place import Place, find_place, return_to
+from daemon.operations.backup.cluster.recover import plan_recovery, survivor
+from daemon.operations.backup.cluster.restore import restored
+from daemon.operations.backup.cluster.target_access import OF_A_FILE
+from daemon.operations.backup.data.stored_state import StoredState
+from daemon.operations.backup.data.targets import checked_access
+from daemon.server.assembly.parts import Parts
+from daemon.server.local.lost_identity import LostIdentity
+from daemon.server.local.lost_state import require_no_other_state, silent_voters_warning
+from daemon.server.machine import Machine
+from net.addresses import tunnel_mac
+from proto import control_pb2 as control
+from proto.formats.backup_file import DATA_BYTES_MAX
+from proto.process import clock, damaged, durable
+from raft.errors import MemberFault
+from runtime.errors import RuntimeFailure
+from storage.errors import StorageFailure
+
+logger = logging.getLogger(__name__)
+
+
+class Reentry(Protocol):
+    """The daemon as this API sees it (fairwayd.py)."""
+
+    @property
+    def parts(self) -> Parts | None: ...
+
+    @property
+    def lost_identity(self) -> LostIdentity: ...
+
+    async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
+        """Ends this host's part in the cluster, changes what is on disk, begins it again."""
+
+
+class LocalDisaster:
+    """Part of the Local service; the caller makes sure that one call runs at a time."""
+
+    def __init__(self, config: Config, membership: Reentry, machine: Machine) -> None:
+        self._machine = machine
+        self._config = config
+        self._membership = membership
+
+    async def restore(self, receive: Receive) -> control.RestoreReply:
+        """On a host without a cluster, or in place on one that has lost its state; see daemon/operations/backup/cluster/restore.py."""
+        folder = self._config.host.state_folder / "incoming"
+        description = await trio.to_thread.run_sync(self._machine.system.describe)
+        try:
+            await trio.to_thread.run_sync(lambda: folder.mkdir(mode=0o700, parents=True, exist_ok=True))
+            with tempfile.TemporaryFile(dir=folder) as file:
+                request = await _received(receive, file)
+                source = None
+                if request.HasField("source"):
+                    source = StoredState(self._machine.repository, checked_access(request.source), folder)
+                    request.sealing_key = await source.fetch(request, file)
+                file.seek(0)
+                place, warnings = await self._prepare_in_place(request, file)
+                made = await trio.to_thread.run_sync(
+                    restored,
+                    self._config,
+                    file,
+                    request,
+                    description,
+                    clock.unix_ms(),
+                    tunnel_mac,
+                    self._machine.sockets,
+                    source.origin if source is not None else OF_A_FILE,
+                )
+                made.reply.plan.lost.extend(warnings)
+                made.reply.plan.next.extend(source.warnings if source is not None else ())
+                if place is not None:
+                    return_to(place, made.store, made.identity.node_id, made.now_unix_ms)
+                if request.plan_only:
+                    return control.RestoreReply(plan=made.reply.plan, cluster_name=made.reply.cluster_name)
+                in_place = self._membership.parts is not None
+                parts = await self._membership.reenter(
+                    lambda: trio.to_thread.run_sync(self._replace_state, in_place, made.write)
+                )
+                await _load_files(parts, file)
+                if source is not None:
+                    made.reply.plan.next.extend(await source.load_images(parts.runtime.images, parts.images.changed))
+        except (OSError, StorageFailure, MemberFault, IdentityBroken) as error:
+            raise Refused(f"not restored: {error}", Kind.NOT_POSSIBLE) from error
+        return made.reply
+
+    async def _prepare_in_place(
+        self, request: control.RestoreRequest, backup: BinaryIO
+    ) -> tuple[Place | None, list[str]]:
+        """Nothing on a new host. Also returns what else the restore would lose. Raises Refused, OSError."""
+        parts, lost = self._membership.parts, self._membership.lost_identity
+        if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost.is_lost)):
+            raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
+        if parts is not None:
+            silent, membership = await require_no_other_state(parts, "restore"), parts.identity.membership
+            request.address = request.address or parts.places.own_address()
+            place = await trio.to_thread.run_sync(
+                find_place, request, backup, membership.node_name, membership.cluster_id
+            )
+            return place, [silent_voters_warning(silent)] if silent else []
+        if await trio.to_thread.run_sync(lost.is_lost):
+            await trio.to_thread.run_sync(lost.make_way)
+            return await trio.to_thread.run_sync(lambda: find_place(request, backup, lost.name(), "")), []
+        return None, []
+
+    def _replace_state(self, in_place: bool, write: Callable[[], None]) -> None:
+        raft = self._config.host.state_folder / "raft"
+        if in_place:
+            logger.warning("the state that the backup replaces is kept in %s", damaged.set_aside(raft))
+        else:
+            self._membership.lost_identity.set_state_aside()
+            set_aside(raft)
+        write()
+
+    async def recover(self, request: control.RecoverRequest) -> control.RecoverReply:
+        """On a voter that has lost its majority for good; see daemon/operations/backup/cluster/recover.py."""
+        parts = self._membership.parts
+        if parts is None or parts.voter is None:
+            raise Refused("cannot recover: this host is no voter of a cluster", Kind.NOT_POSSIBLE)
+        plan = await plan_recovery(parts.voter, parts.view)
+        if request.plan_only:
+            return control.RecoverReply(plan=plan)
+        alone = survivor(parts.voter, clock.unix_ms())
+        try:
+            await self._membership.reenter(lambda: trio.to_thread.run_sync(alone.go_on_alone, request.last_index))
+        except (OSError, MemberFault) as error:
+            raise Refused(f"not recovered: {error}", Kind.NOT_POSSIBLE) from error
+        message = f"This host is the only voter now. The state as it was before is kept in {alone.kept}."
+        return control.RecoverReply(plan=plan, message=message)
+
+
+async def _load_files(parts: Parts, backup: BinaryIO) -> None:
+    """The cluster is restored by then: what fails here is logged, and the next deploy sends the files again."""
+    try:
+        await parts.file_archives.load(backup)
+    except (RuntimeFailure, OSError) as error:
+        logger.error("the files of projects in the backup could not be stored: %s", error)
+
+
+async def _received(receive: Receive, file: BinaryIO) -> control.RestoreRequest:
+    """The first message, without data; all data is in `file`."""
+    first: control.RestoreRequest | None = None
+    size_bytes = 0
+    while (message := await receive()) is not None:
+        first = first or message
+        size_bytes += len(message.data)
+        if size_bytes > DATA_BYTES_MAX:
+            raise Refused(f"the backup is larger than {DATA_BYTES_MAX >> 30} GiB", Kind.EXHAUSTED)
+        await trio.to_thread.run_sync(file.write, message.data)
+    if first is None:
+        raise Refused("cannot restore: no backup was sent")
+    first.ClearField("data")
+    return first
+
+
+def set_aside(raft_folder: Path) -> None:
+    """Consensus state that belongs to no cluster of this host's any more; it is kept once, for a person."""
+    if raft_folder.exists():
+        kept = raft_folder.with_name("raft.removed")
+        shutil.rmtree(kept, ignore_errors=True)
+        durable.rename(raft_folder, kept)

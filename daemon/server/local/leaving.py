@@ -1,0 +1,131 @@
+"""This host leaves its cluster: the leader removes it, or it is the whole cluster, which then ends."""
+
+from __future__ import annotations
+
+import logging
+
+import grpc
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.monitoring.doctor.raft_status import hand_over
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.state_advice import state_advice
+from daemon.node.known_peers import peer_of
+from daemon.node.rpc.errors import refusal
+from daemon.server.assembly.parts import Parts
+from daemon.server.local.lost_state import lacks_state, require_no_other_state
+from proto import leaving_pb2 as leaving
+from proto import objects_pb2 as objects
+from proto.process import damaged
+from proto.process.grpc_trio import call
+from raft.errors import NotServed
+from raft.store import Store
+from spec.words import plural
+
+logger = logging.getLogger(__name__)
+
+LEADER_S_MAX = 20.0  # to find one, and for this host to hand over before
+ATTEMPT_S_MAX = 8.0  # the removal of a voter is a change of its own
+REMOVED_S_MAX = 15.0  # until the leader's word of the removal is here
+_PAUSE_S = 0.2
+
+
+async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
+    """When it returns, the host's part in the cluster is ending; what to tell. Raises Refused: nothing was changed."""
+    voter = parts.voter
+    if voter is not None and len(voter.store.table(objects.Node)) == 1:
+        if not request.force:
+            _check_empty(voter.store)
+        parts.agent.removed()
+        return "It was the whole cluster, which has ended."
+    if voter is not None and lacks_state(parts) and not parts.link.connection.connected:
+        return await _leave_without_state(parts, voter, request)
+    problem = "no leader is known"
+    with trio.move_on_after(LEADER_S_MAX):
+        while True:
+            if voter is not None and voter.leadership.current is not None:
+                await _let_another_lead(voter)
+            try:
+                message = await _ask_leader(parts, request)
+            except Refused as refused:
+                if refused.kind is not Kind.UNAVAILABLE:
+                    raise
+                problem = refused.message
+            else:
+                with trio.move_on_after(REMOVED_S_MAX):
+                    await parts.agent.removed_from_cluster.wait()
+                parts.agent.removed()
+                return message
+            await trio.sleep(_PAUSE_S)
+    raise Refused(
+        f"no leader answers that could remove this host from the cluster ({problem}). If the others are gone for good, "
+        "`fairway recover` makes this host a cluster of its own, which can be left",
+        Kind.UNAVAILABLE,
+    )
+
+
+async def _leave_without_state(parts: Parts, voter: VoterContext, request: leaving.LeaveRequest) -> str:
+    await require_no_other_state(parts, "leave")
+    status = voter.member.status()
+    if not request.force:
+        advice = state_advice(status, parts.identity, parts.view)
+        raise Refused(f"this host has lost the cluster's state; {advice}", Kind.NOT_POSSIBLE)
+    if status.damaged:
+        await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
+    parts.agent.removed()
+    return "It had lost the cluster's state, so no other host was told. Its volumes stay."
+
+
+async def _let_another_lead(voter: VoterContext) -> None:
+    """Two hosts have one vote, which is this one's then: the other gets one first, and takes ours when it leads."""
+    status = voter.member.status()
+    if len(status.voters) == 1:
+        nodes = voter.store.table(objects.Node)
+        others = [node for node in nodes if node.meta.id not in status.voters and node.role == objects.NODE_ROLE_VOTER]
+        if not others:
+            raise Refused(
+                "all other hosts are workers, which cannot lead the cluster: let a host join as a voter, or remove "
+                "them first with `fairway node rm`",
+                Kind.NOT_POSSIBLE,
+            )
+        up = [node for node in others if node.state == objects.NODE_STATE_READY]
+        if not up:
+            return
+        try:
+            await voter.member.add_voter(peer_of(up[0]))
+        except NotServed as error:
+            logger.info("%s did not get a vote: %s", up[0].meta.name, error)
+    try:
+        await hand_over(voter)
+    except Refused as refused:
+        logger.info("%s; trying again", refused.message)
+
+
+async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
+    """Raises Refused, UNAVAILABLE where there is no leader just now."""
+    leader = parts.link.connection.leader
+    if leader is None or leader.node_id == parts.identity.node_id:
+        raise Refused(parts.link.connection.error or "no leader is known", Kind.UNAVAILABLE)
+    try:
+        host = parts.peers.host(leader.node_id, leader.address, leader.api_port)
+        reply: leaving.LeaveReply = await call(host.LeaveCluster(request, timeout=ATTEMPT_S_MAX))  # type: ignore[arg-type]
+    except grpc.aio.AioRpcError as error:
+        if error.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
+            raise Refused(f"{leader.address} does not answer", Kind.UNAVAILABLE) from error
+        if error.code() == grpc.StatusCode.UNIMPLEMENTED:
+            name = parts.identity.membership.node_name
+            raise Refused(f"the leader runs an older version: use `fairway node rm {name}` on a voter") from error
+        raise refusal(error, "leave the cluster") from error
+    return str(reply.message)
+
+
+def _check_empty(store: Store) -> None:
+    apps, volumes = len(store.table(objects.App)), len(store.table(objects.Volume))
+    if apps or volumes:
+        held = f"{plural(apps, 'app')} and {plural(volumes, 'volume')}"
+        raise Refused(
+            f"this host is the whole cluster, and {held} would end with it; remove them first "
+            "(`fairway rm APP --volumes`), or give them up with --force",
+            Kind.NOT_POSSIBLE,
+        )

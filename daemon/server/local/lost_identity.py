@@ -1,0 +1,102 @@
+"""A host that was in a cluster, and whose identity is damaged or gone. It waits for an operator. All of it blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+
+from daemon.node.config.sections import Config
+from daemon.node.host import saved_view
+from daemon.node.host.state_advice import identity_advice, with_advice
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import KEY_FILE, Identity, IdentityBroken
+from daemon.node.identity.keys import load_private_key
+from daemon.node.identity.node_names import node_name_from_hostname
+from daemon.node.identity.repair import keep_copy, load_mended
+from daemon.server.machine import Machine
+from proto.objects_pb2 import NODE_ROLE_VOTER, Node
+from proto.process import damaged
+
+logger = logging.getLogger(__name__)
+
+
+class LostIdentity:
+    """`damage`: why the identity on disk cannot be used; empty if it can, or there is none."""
+
+    def __init__(self, config: Config, machine: Machine) -> None:
+        self.damage = ""
+        self._config, self._machine = config, machine
+        self._state = config.host.state_folder
+        self._copied = False
+
+    def load(self) -> Identity | None:
+        try:
+            identity = load_mended(self._config.identity_folder)
+        except IdentityBroken as error:
+            identity, self.damage = None, str(error)
+        if identity is None and (problem := self.problem()):
+            logger.error("this host stays out of its cluster: %s", problem)
+        return identity
+
+    def is_lost(self) -> bool:
+        """Of a host that is in no cluster now. One that has left its cluster has no saved view."""
+        return bool(self.damage) or (self._state / saved_view.WHOLE_FILE).exists()
+
+    def problem(self) -> str:
+        """With the way back; empty unless it `is_lost`."""
+        return with_advice(self.cause(), self.advice()) if self.is_lost() else ""
+
+    def cause(self) -> str:
+        return self.damage or f"its identity is missing from {self._config.identity_folder}"
+
+    def advice(self) -> str:
+        own, others = self._nodes()
+        addresses = [each.public_address or each.address for each in others if each.role == NODE_ROLE_VOTER]
+        was_alone = own is not None and own.role == NODE_ROLE_VOTER and not addresses
+        return identity_advice(self.name(), min(addresses, default=""), was_alone)
+
+    def name(self) -> str:
+        """That its node had, as far as can be told."""
+        if (own := self._nodes()[0]) is not None:
+            return own.meta.name
+        return self._config.host.name or node_name_from_hostname(self._machine.system.hostname())
+
+    def make_way(self) -> None:
+        """Before an attempt to get a new identity. A key that can be read stays, and with it the node's id.
+        Raises OSError."""
+        if not self.damage:
+            return
+        if not self._copied:
+            logger.warning("the damaged identity is kept in %s", keep_copy(self._config.identity_folder))
+            self._copied = True
+        key = self._config.identity_folder / KEY_FILE
+        with contextlib.suppress(FileNotFoundError):
+            try:
+                load_private_key(key.read_bytes())
+            except ValueError:
+                key.unlink()
+
+    def set_state_aside(self) -> None:
+        """Before a new identity is saved: the log and the view belong to the old one. Raises OSError."""
+        if self.is_lost():
+            if kept := damaged.set_aside(self._state / "raft"):
+                logger.warning("the state that this host had under its old identity is kept in %s", kept)
+            for name in saved_view.FILES:
+                (self._state / name).unlink(missing_ok=True)
+
+    def give_up(self) -> None:
+        """The host is a new one afterwards. Raises OSError."""
+        self.set_state_aside()
+        damaged.set_aside(self._config.identity_folder)
+        self.forget()
+
+    def forget(self) -> None:
+        self.damage, self._copied = "", False
+
+    def _nodes(self) -> tuple[Node | None, list[Node]]:
+        """This host and the others, by its saved view."""
+        view = HostView()
+        view.restore(*saved_view.SavedView(self._state).load())
+        here = [each for each in view.nodes if each.address and self._machine.sockets.is_own_address(each.address)]
+        own = here[0] if len(here) == 1 else None  # sites can have the same private addresses
+        return own, [each for each in view.nodes if each is not own]

@@ -1,0 +1,125 @@
+"""A voter whose database is damaged or empty: it fetches the state again, or else may be restored in place.
+
+Beginning with an empty folder is safe at any time. A vote belongs to one log (raft/guard.py), so the new log neither
+votes nor counts for a majority until a leader has removed this member, sent it the state and added it again. It helps
+only if the other voters have a leader, and until then the damaged files stay in place, for `fairway recover`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+
+import grpc
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.monitoring.doctor.raft_status_plan import UP_ROLES
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.fan_out import ask_each
+from daemon.server.assembly.parts import Parts
+from proto.host_pb2 import RaftMember, ReadRaftRequest
+from proto.process import beat, damaged
+from proto.process.grpc_trio import call
+from spec.words import names_text
+
+logger = logging.getLogger(__name__)
+
+ASK_S_MAX = 2.0
+POLL_INTERVAL_S = 2.0
+REPAIRS_MAX = 3  # by one process: a disk that keeps damaging the file must not be filled with copies
+
+
+class Repairs:
+    """`reenter`: as Fairwayd's. `changing`: held by whoever changes the host's membership."""
+
+    def __init__(
+        self,
+        parts: Callable[[], Parts | None],
+        reenter: Callable[[Callable[[], Awaitable[None]]], Awaitable[Parts]],
+        changing: trio.Lock,
+    ) -> None:
+        self._parts, self._reenter, self._changing = parts, reenter, changing
+        self._left = REPAIRS_MAX
+
+    async def wait_due(self, parts: Parts) -> None:
+        """Returns when this voter is damaged and another one leads a majority."""
+        assert parts.voter is not None
+        async for status in parts.voter.member.role_changes():
+            if status.damaged:
+                break
+        if not self._left:
+            logger.error("the state was damaged %d times: replace the disk, then restart fairwayd", REPAIRS_MAX + 1)
+            await trio.sleep_forever()
+        while not any(map(_leads, (await _ask_voters(parts)).values())):
+            await beat.sleep(POLL_INTERVAL_S)
+
+    async def repair(self, parts: Parts) -> None:
+        """Ends `parts`, so it must not run among them."""
+
+        async def set_aside() -> None:
+            kept = await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
+            logger.warning("the damaged state is kept in %s; this host fetches the state from the leader", kept)
+
+        async with self._changing:
+            if self._parts() is parts:  # else an operator was quicker
+                self._left -= 1
+                try:
+                    await self._reenter(set_aside)
+                except OSError as error:
+                    logger.error("the damaged state cannot be set aside: %s", error)
+
+
+def lacks_state(parts: Parts) -> bool:
+    return parts.voter is not None and parts.voter.member.status().lacks_state
+
+
+async def require_no_other_state(parts: Parts, what: str) -> list[str]:
+    """Raises Refused where another voter has the state. Returns the names of those that do not answer."""
+    answers = await _ask_voters(parts)
+    if leading := [node_id for node_id, answer in answers.items() if _leads(answer)]:
+        raise Refused(
+            f"cannot {what}: {_name(parts, leading[0])} leads the cluster, and this host gets the state from it; see "
+            "`fairway raft status`",
+            Kind.NOT_POSSIBLE,
+        )
+    if intact := [node_id for node_id, answer in answers.items() if answer.role in UP_ROLES or answer.disk_full]:
+        best = _name(parts, max(intact, key=lambda node_id: answers[node_id].applied_revision))
+        raise Refused(
+            f"cannot {what}: {best} still has the cluster's state. Start the voters that are down; if most are lost, "
+            f"run `fairway recover` on {best}",
+            Kind.NOT_POSSIBLE,
+        )
+    return sorted(_name(parts, each.node_id) for each in parts.places.voters() if each.node_id not in answers)
+
+
+def silent_voters_warning(names: list[str]) -> str:
+    return (
+        f"The newer state of {names_text(names, 'voters')}, which did not answer. If one of them can be started, do "
+        "that instead."
+    )
+
+
+def _leads(answer: RaftMember) -> bool:
+    return answer.role == "leader" and answer.quorum
+
+
+def _name(parts: Parts, node_id: str) -> str:
+    if (node := parts.view.node(node_id)) is not None:
+        return node.meta.name
+    return next((each.name for each in parts.identity.membership.nodes if each.node_id == node_id), node_id)
+
+
+async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:
+    """By node id, of the others that answer."""
+    answers: dict[str, RaftMember] = {}
+
+    async def ask(voter: Leader) -> None:
+        stub = parts.peers.host(voter.node_id, voter.address, voter.api_port)
+        with contextlib.suppress(grpc.aio.AioRpcError):
+            read = stub.ReadRaft(ReadRaftRequest(), timeout=ASK_S_MAX, wait_for_ready=True)
+            answers[voter.node_id] = await call(read)  # type: ignore[arg-type]
+
+    await ask_each(parts.places.voters(), ask)
+    return answers

@@ -1,0 +1,49 @@
+"""The images in this host's own containerd: what `image ls` shows where no leader can be asked."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from daemon.node.runtime_failures import refused
+from daemon.state.images import scope_of
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
+from runtime.errors import RuntimeFailure
+from runtime.model import LoadedImage
+from runtime.runtime import Runtime
+
+
+async def own_images(
+    runtime: Runtime, known: Iterable[objects.Image], node_id: str, *, with_project_files: bool
+) -> control.ListImagesReply:
+    """`known`: the cluster's images as this host has last heard of them. containerd has those of tenants only by
+    digest. Raises Refused where containerd does not answer."""
+    try:
+        held = await runtime.images.list()
+    except RuntimeFailure as error:
+        raise refused(error) from error
+    of_tenants: dict[str, list[objects.Image]] = {}
+    for each in known:
+        if each.meta.tenant:
+            of_tenants.setdefault(each.manifest_digest, []).append(each)
+    rows: dict[tuple[str, str, str], LoadedImage] = {}  # by name, tenant and app
+    for image in held:
+        owners = of_tenants.get(image.manifest_digest, [])
+        rows.update(((each.meta.name, *scope_of(each)), image) for each in owners)
+        if not owners or "@" not in image.name:
+            rows[image.name, "", ""] = image
+    reply = control.ListImagesReply(node_count=1)
+    for (name, tenant, app), image in sorted(rows.items(), key=lambda row: row[0]):
+        if with_project_files or not is_project_files(name):
+            reply.images.add(
+                meta=objects.Meta(name=name, tenant=tenant),
+                app=app,
+                manifest_digest=image.manifest_digest,
+                config_digest=image.config_digest,
+                architecture=image.architecture,
+                operating_system=image.operating_system,
+                size_bytes=image.size_bytes,
+                node_ids=[node_id],
+            )
+    return reply

@@ -1,0 +1,160 @@
+"""Everything through which a daemon reaches the world. A simulated cluster gives each of its daemons another."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+import grpc
+import trio
+
+from daemon.access.oidc.http import Web
+from daemon.agent.disk_guard.meter import DiskMeter
+from daemon.agent.reports import Reports
+from daemon.agent.volumes.disks import Disks, holds_of
+from daemon.agent.volumes.lease_renewal import RenewalThread
+from daemon.network.addresses.hooks.runner import run_hook
+from daemon.node.config.sections import Config
+from daemon.node.config.settings import runtime_settings
+from daemon.node.host.discovery import Discovery
+from daemon.node.host.system import System
+from daemon.node.identity.tls import NodeTls
+from daemon.node.process.systemd import DescriptorStore
+from daemon.node.rpc.access import Gate
+from daemon.node.rpc.peers import Peers
+from daemon.node.rpc.server import port_server, unix_server
+from daemon.operations.maintenance.programs import Programs
+from daemon.operations.upgrade.versions import Versions
+from daemon.server.web_page.process import serve_page
+from net.network import Network
+from net.overlay.floating import FloatingAddresses
+from net.overlay.site_tunnel import SiteTunnel
+from net.probes.socket import OnNote
+from net.proxy.model import ProxySettings
+from net.proxy.proxy import Proxy
+from proto.data_backups_pb2 import BackupAccess
+from proto.process.clock import Clock
+from proto.process.grpc_trio import Portal
+from proto.process.sockets import Sockets
+from proto.web_page_pb2 import WebPageOrder
+from raft.member import Member
+from raft.settings import Peer, RaftSettings
+from runtime.cgroups import Groups
+from runtime.runtime import Runtime
+from storage.holds import Holds
+from storage.memory_files import MemoryFiles, mount_memory
+from storage.restic.repository import Repository
+from storage.volumes import LocalVolumes
+
+
+class Machine:
+    """The machine that this process runs on. Make one per process."""
+
+    def __init__(self, config: Config) -> None:
+        self.clock = Clock()
+        self.sockets = Sockets()
+        self.system = System(config)
+        self._config = config
+        self._descriptors = DescriptorStore()
+
+    # ---- containerd ----------------------------------------------------------------------------------
+
+    def runtime(self) -> Runtime:
+        return Runtime(runtime_settings(self._config), self._descriptors)
+
+    # ---- the kernel ----------------------------------------------------------------------------------
+
+    def network(self, on_note: OnNote | None) -> Network:
+        config = self._config
+        return Network(
+            config.host.state_folder,
+            config.host.run_folder,
+            config.network.interface_prefix,
+            config.network.dns_upstreams or None,
+            (config.api.port, config.raft.port, config.join.port),
+            on_note,
+        )
+
+    def site_tunnel(self) -> SiteTunnel:
+        return SiteTunnel(self._config.network.interface_prefix, self._config.host.run_folder)
+
+    def floating_addresses(self) -> FloatingAddresses:
+        return FloatingAddresses()
+
+    def proxy(self, settings: ProxySettings) -> Proxy:
+        """Blocking. Raises StorageFailure, OSError."""
+        mount_memory(settings.folder, settings.user_id)
+        return Proxy(settings)
+
+    async def serve_page(self, orders: AsyncIterable[WebPageOrder]) -> int:
+        return await serve_page(orders)
+
+    def programs(self) -> Programs:
+        return Programs(self._config.host.state_folder, self._config.host.run_folder)
+
+    async def run_hook(self, hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
+        """Raises HookFailed."""
+        return await run_hook(hook, arguments, variables, seconds)
+
+    def versions(self) -> Versions:
+        return Versions()
+
+    # ---- disks ---------------------------------------------------------------------------------------
+
+    def volumes(self) -> LocalVolumes:
+        storage = self._config.storage
+        return LocalVolumes(storage.volumes_folder, tuple(map(Path, storage.allowed_bind_mounts)))
+
+    def secret_files(self) -> MemoryFiles:
+        return MemoryFiles(self._config.host.run_folder / "secrets")
+
+    def holds(self) -> Holds:
+        return holds_of(self._config)
+
+    def disks(self, holds: Holds, reports: Reports) -> Disks:
+        return Disks(self._config, holds, reports)
+
+    def disk_meter(self, groups: Groups) -> DiskMeter:
+        return DiskMeter(groups)
+
+    def repository(self, access: BackupAccess) -> Repository:
+        return Repository(access, self._config.host.state_folder / "restic")
+
+    def renewal_thread(self) -> RenewalThread:
+        return RenewalThread()
+
+    # ---- consensus -----------------------------------------------------------------------------------
+
+    def consensus(self, settings: RaftSettings, known: Sequence[Peer], tls: NodeTls) -> Member:
+        return Member(settings, known, tls)
+
+    # ---- other hosts ---------------------------------------------------------------------------------
+
+    def peers(self, tls: NodeTls) -> Peers:
+        return Peers(tls.channel_credentials)
+
+    def discovery(self) -> Discovery:
+        return Discovery()
+
+    def web(self) -> Web:
+        return Web()
+
+    def portal(self, nursery: trio.Nursery) -> Portal:
+        return Portal(nursery)
+
+    def unix_server(
+        self, path: Path, gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names: Sequence[str]
+    ) -> AbstractAsyncContextManager[None]:
+        return unix_server(path, gate, handlers, names)
+
+    def port_server(
+        self,
+        address: str,
+        port: int,
+        tls: NodeTls,
+        gate: Gate,
+        handlers: Sequence[grpc.GenericRpcHandler],
+        names: Sequence[str],
+    ) -> AbstractAsyncContextManager[None]:
+        return port_server(address, port, tls.server_credentials(), gate, handlers, names)

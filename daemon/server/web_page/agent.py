@@ -1,0 +1,132 @@
+"""Keeps the web page's process running on a voter while the page is enabled."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from daemon.access.accounts import voters_of
+from daemon.access.oidc.links import link_of
+from daemon.agent.reports import Reports
+from daemon.leader.context import VoterContext
+from daemon.network.ingress.certificates.issuing import workload_identity
+from daemon.node.identity.authority import cluster_of, open_authority
+from net.model import WEB_PAGE_PORT
+from net.proxy.model import spiffe_id
+from net.proxy.web_page import page_frontends
+from proto import objects_pb2 as objects
+from proto.oidc_pb2 import OidcProvider
+from proto.process import clock
+from proto.rules.paths import address_from, is_stretched
+from proto.web_page_pb2 import WebPageOrder
+from spec.http.service import WEB_PAGE_CONDITION
+
+logger = logging.getLogger(__name__)
+
+LOOK_INTERVAL_S_MIN, LOOK_INTERVAL_S_MAX = 2.0, 60.0
+IDENTITY_RENEWED_AFTER_MS = 3_600_000
+BACK_OFF_S_MIN, BACK_OFF_S_MAX = 0.5, 30.0
+STEADY_S = 10.0  # after which a process counts as working
+
+
+class _Place(NamedTuple):
+    """What a running process cannot change."""
+
+    host: str
+    address: str
+
+
+class PageKeeper:
+    def __init__(
+        self,
+        voter: VoterContext,
+        reports: Reports,
+        user_id: int,
+        serve: Callable[[AsyncIterable[WebPageOrder]], Awaitable[int]],
+    ) -> None:
+        self._voter, self._reports, self._user_id, self._serve = voter, reports, user_id, serve
+        self._problem = ""
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            place = self._place()
+            async with trio.open_nursery() as nursery:
+                if place is not None:
+                    nursery.start_soon(self._keep, place)
+                while self._place() == place:
+                    await self._voter.store.changed(self._voter.store.revision)
+                nursery.cancel_scope.cancel()
+            self._report("")
+
+    def _place(self) -> _Place | None:
+        store = self._voter.store
+        host = next((each.web_page.host for each in store.table(objects.Cluster)), "")
+        node = store.get(objects.Node, self._voter.identity.node_id)
+        address = node.network.tunnel_address if node is not None else ""
+        return _Place(host, address) if host and address else None
+
+    async def _keep(self, place: _Place) -> None:
+        back_off_s = BACK_OFF_S_MIN
+
+        async def note_steady() -> None:
+            nonlocal back_off_s
+            await trio.sleep(STEADY_S)
+            back_off_s = BACK_OFF_S_MIN
+            self._report("")
+
+        while True:
+            async with trio.open_nursery() as nursery, aclosing(self._orders(place)) as orders:
+                nursery.start_soon(note_steady)
+                try:
+                    problem = f"its process ended with status {await self._serve(orders)}; fairwayd's log says why"
+                except OSError as error:
+                    problem = f"its process cannot be started: {error}"
+                nursery.cancel_scope.cancel()
+            self._report(problem)
+            await trio.sleep(back_off_s)
+            back_off_s = min(2 * back_off_s, BACK_OFF_S_MAX)
+
+    async def _orders(self, place: _Place) -> AsyncGenerator[WebPageOrder, None]:
+        store, sent = self._voter.store, None
+        signer_pem, signed_unix_ms, identity_pem = b"", 0, b""
+        while self._place() == place:
+            revision, cluster, identity = store.revision, cluster_of(store), self._voter.identity
+            is_old = abs(clock.unix_ms() - signed_unix_ms) > IDENTITY_RENEWED_AFTER_MS
+            if is_old or signer_pem != cluster.ca_certificate_pem:
+                signer_pem, signed_unix_ms = cluster.ca_certificate_pem, clock.unix_ms()
+                name = spiffe_id(identity.cluster_id, page_frontends(cluster)[0])
+                identity_pem = workload_identity(open_authority(cluster, identity.cluster_key), name, signed_unix_ms)
+            own = store.get(objects.Node, identity.node_id) or objects.Node()
+            providers = sorted(store.table(OidcProvider), key=lambda each: each.meta.name)
+            order = WebPageOrder(
+                host=place.host,
+                address=place.address,
+                port=WEB_PAGE_PORT,
+                user_id=self._user_id,
+                identity_pem=identity_pem,
+                voters=sorted(
+                    voters_of(store, partial(address_from, own, stretched=is_stretched(cluster))),
+                    key=lambda each: each.host != own.address,
+                ),
+                logins=[link_of(store, identity, each) for each in providers if each.kind == OidcProvider.KIND_LOGIN],
+                cluster_name=cluster.meta.name,
+            )
+            if order != sent:
+                yield (sent := order)
+            await trio.sleep(LOOK_INTERVAL_S_MIN)
+            with trio.move_on_after(LOOK_INTERVAL_S_MAX):
+                await store.changed(revision)
+
+    def _report(self, problem: str) -> None:
+        if problem != self._problem:
+            self._problem = problem
+            if problem:
+                logger.warning("the web page: %s", problem)
+            conditions = [objects.NodeCondition(kind=WEB_PAGE_CONDITION, message=problem)] if problem else []
+            self._reports.conditions(WEB_PAGE_CONDITION, conditions)

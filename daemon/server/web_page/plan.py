@@ -1,0 +1,41 @@
+"""Turning the web page on and off. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.node.errors import Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.state.level import require_level
+from daemon.state.routes import check_page_route
+from net.proxy.web_page import page_frontends
+from proto.web_page_pb2 import SetWebPageRequest
+from raft.features import MONITORING_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.http.routes import CLUSTER_ISSUER, ROUTE
+from spec.problems import At, Findings
+
+NETWORKS_MAX = 256
+
+
+def plan_web_page(store: Store, request: SetWebPageRequest) -> TransactionBuilder:
+    """Raises Refused."""
+    before = cluster_of(store)
+    after = deepcopy(before)
+    after.ClearField("web_page")
+    if request.HasField("page"):
+        require_level(store, MONITORING_LEVEL, "web pages behind a route")
+        page = after.web_page
+        page.CopyFrom(request.page)
+        page.host, page.issuer = page.host.lower().removesuffix("."), page.issuer or CLUSTER_ISSUER
+        if not page.host or set("*/:") & set(page.host) or page.host.rpartition(".")[2].isdigit():
+            raise Refused("the page needs one host name, such as fairway.example.com: no URL, address or wildcard")
+        if len(page.allow_from) > NETWORKS_MAX:
+            raise Refused(f"at most {NETWORKS_MAX} networks can be allowed")
+        route, findings = page_frontends(after)[0].http.routes[0], Findings()
+        ROUTE.check(route, At(findings))
+        for problem in findings.problems:
+            raise Refused(str(problem))
+        check_page_route(store, route)
+    return TransactionBuilder().update(after) if after != before else TransactionBuilder()

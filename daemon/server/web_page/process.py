@@ -1,0 +1,51 @@
+"""The process that serves the web page. It takes orders on its standard input, and ends when that closes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import AsyncIterable
+from pathlib import Path
+
+import trio
+
+from proto.web_page_pb2 import WebPageOrder
+
+_SOURCE = str(Path(__file__).parents[3])
+# It loads its code as root, since Fairway may be installed where only root can read, and then changes its user.
+_PROGRAM = "import sys; sys.path.insert(0, sys.argv[2]); from cli.commands.ui.team import main; main()"
+
+
+async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
+    """Returns the exit status if the process ends by itself. Raises OSError."""
+    process = await trio.lowlevel.open_process(
+        [
+            *("setpriv", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all,+setuid,+setgid,+dac_read_search"),
+            *(sys.executable, "-I", "-c", _PROGRAM, "fairway-ui", _SOURCE),
+        ],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        cwd="/",
+        env={"PATH": os.environ.get("PATH", os.defpath), "GRPC_VERBOSITY": "NONE"},
+    )
+    assert process.stdin is not None
+
+    async def send(pipe: trio.abc.SendStream) -> None:
+        async for order in orders:
+            try:
+                await pipe.send_all(order.SerializeToString().hex().encode() + b"\n")
+            except trio.BrokenResourceError:
+                return
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, process.stdin)
+            status = await process.wait()
+            nursery.cancel_scope.cancel()
+        return status
+    finally:
+        process.kill()
+        with trio.CancelScope(shield=True):
+            await process.stdin.aclose()
+            await process.wait()

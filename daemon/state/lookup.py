@@ -1,0 +1,189 @@
+"""What people's words name: nodes, apps, services and tasks by name, id or the beginning of an id. Pure."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Iterable
+
+from daemon.node.errors import Kind, Refused
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import nameable
+from spec.volumes.storage import full_name
+
+
+def find_node(store: Store, text: str) -> objects.Node:
+    """A node by name, id or unique beginning of its id; Refused where none or several match."""
+    nodes = store.table(objects.Node)
+    if (named := nodes.get(text) or nodes.unique("name", text)) is not None:
+        return named
+    matches = [node for node in nodes if text and node.meta.id.startswith(text)]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        raise Refused(f"{text!r} is the beginning of {len(matches)} nodes' ids; write more of it")
+    hint = did_you_mean(text, (node.meta.name for node in nodes))
+    raise Refused(f"there is no node {text!r}{hint}; `fairway node ls` lists them", Kind.NOT_FOUND)
+
+
+def find_tenant(store: Store, name: str) -> objects.Tenant:
+    table = store.table(objects.Tenant)
+    tenant = table.unique("name", name)
+    if tenant is None:
+        hint = did_you_mean(name, (each.meta.name for each in table))
+        raise Refused(f"there is no tenant {name[:64]!r}{hint}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
+    return tenant
+
+
+def _app_of(service: objects.Service) -> tuple[str]:
+    return (service.app,)
+
+
+def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
+    """Services by NAME, APP/NAME, `container_name` or id; all of `app` (or of the cluster) where `target` is empty."""
+    wanted_app, slash, name = target.rpartition("/")
+    table, only = nameable(store).table(objects.Service), app or wanted_app
+    services = table.grouped(_app_of, only) if only else list(table)
+    if not target:
+        return services
+    found = [
+        service
+        for service in services
+        if service.meta.id == target or (service.meta.name == name and (not slash or service.app == wanted_app))
+    ] or [
+        service
+        for service in services
+        if service.spec.container_name == name and name and (not slash or service.app == wanted_app)
+    ]
+    if not found:
+        where = f" in app {app!r}" if app else ""
+        hint = did_you_mean(target, _names((s.app, s.meta.name) for s in table if not app or s.app == app))
+        raise Refused(
+            f"there is no service {target!r}{where}{hint}; `fairway service ls` lists them",
+            Kind.NOT_FOUND,
+        )
+    return found
+
+
+def find_service(store: Store, target: str) -> objects.Service:
+    """The one service that `target` names."""
+    if not target:
+        raise Refused("the name of the service is empty; `fairway service ls` lists the services", Kind.NOT_FOUND)
+    found = find_services(store, target)
+    _require_one_tenant(target, found)
+    if len(found) > 1:
+        apps = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in found))
+        raise Refused(f"{target!r} is the name of several services ({apps}); write APP/SERVICE")
+    return found[0]
+
+
+def find_app(store: Store, name: str) -> objects.App:
+    """An app by name or id."""
+    apps = nameable(store).table(objects.App)
+    if found := [app for app in apps if name in (app.meta.name, app.meta.id)]:
+        _require_one_tenant(name, found)
+        return found[0]
+    hint = did_you_mean(name, (app.meta.name for app in apps))
+    raise Refused(f"there is no app {name!r}{hint}; `fairway ls` lists them", Kind.NOT_FOUND)
+
+
+def find_tasks(store: Store, target: str) -> list[objects.Task]:
+    """Tasks by id, unique beginning of an id, SERVICE.SLOT or APP/SERVICE.SLOT; else those of a service."""
+    wanted_app, slash, name = target.rpartition("/")
+    table = nameable(store).table(objects.Task)
+    if (exact := table.get(target)) is not None:
+        return [exact]
+    tasks = list(table)
+    if slash:
+        tasks = [task for task in tasks if task.app == wanted_app]
+    named = [task for task in tasks if task.meta.name == name]
+    if named:
+        _require_one_tenant(target, named)
+        return sorted(named, key=lambda task: task.meta.created_unix_ms)
+    starting = [task for task in tasks if len(target) >= 4 and task.meta.id.startswith(target)]
+    if len(starting) == 1:
+        return starting
+    try:
+        services = find_services(store, target)
+    except Refused:
+        known = {
+            (task.app, name) for task in nameable(store).table(objects.Task) for name in (task.meta.name, task.service)
+        }
+        apps = [app.meta.name for app in nameable(store).table(objects.App)]
+        if target in apps:
+            parts = sorted(f"{app}/{name}" for app, name in known if app == target and "." not in name)
+            raise Refused(
+                f"{target!r} is an app; name one of its services: {', '.join(parts)}", Kind.NOT_FOUND
+            ) from None
+        hint = did_you_mean(target, [*_names(known), *apps])
+        raise Refused(
+            f"there is no task or service {target!r}{hint}; `fairway ps` lists them", Kind.NOT_FOUND
+        ) from None
+    _require_one_tenant(target, services)
+    ids = {service.meta.id for service in services}
+    return sorted((task for task in tasks if task.service_id in ids), key=lambda task: task.meta.created_unix_ms)
+
+
+def running_task(store: Store, target: str) -> objects.Task:
+    """The task that a process can be started in: the named one, or the first running of a service."""
+    tasks = find_tasks(store, target)
+    for task in tasks:
+        if task.status.state == objects.TASK_STATE_RUNNING and task.node_id:
+            return task
+    states = ", ".join(sorted({objects.TaskState.Name(task.status.state)[11:].lower() for task in tasks}))
+    raise Refused(f"no task of {target!r} is running (they are: {states or 'none'})", Kind.NOT_POSSIBLE)
+
+
+def _require_one_tenant(name: str, found: Iterable[objects.App | objects.Service | objects.Task]) -> None:
+    if len(tenants := sorted({each.meta.tenant for each in found})) > 1:
+        raise Refused(f"{name!r} exists in several tenants ({', '.join(tenants)}); choose one with --tenant")
+
+
+def did_you_mean(text: str, names: Iterable[str]) -> str:
+    """What may have been meant, to follow the name; empty where nothing is near."""
+    near = difflib.get_close_matches(text, sorted(set(names)), n=2, cutoff=0.6)
+    return f" (did you mean {' or '.join(near)}?)" if near else ""
+
+
+def _names(known: Iterable[tuple[str, str]]) -> Iterable[str]:
+    """Of (app, name), both ways in which they are written."""
+    for app, name in known:
+        yield name
+        yield f"{app}/{name}"
+
+
+def find_policy(store: Store, text: str) -> objects.Policy:
+    """By name, TENANT/NAME or id. Raises Refused."""
+    tenant, slash, name = text.rpartition("/")
+    found = [
+        policy
+        for policy in nameable(store).table(objects.Policy)
+        if policy.meta.id == text or (policy.meta.name == name and (not slash or policy.meta.tenant == tenant))
+    ]
+    if len(found) > 1:
+        names = ", ".join(sorted(f"{policy.meta.tenant}/{policy.meta.name}" for policy in found))
+        raise Refused(f"{text!r} is the name of several policies ({names}); write TENANT/NAME")
+    if found:
+        return found[0]
+    services = list(nameable(store).table(objects.Service))
+    if any(text == f"{each.app}/{each.meta.name}" and each.spec.HasField("policy") for each in services):
+        raise Refused(
+            f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
+        )
+    raise Refused(f"there is no policy {text!r}; `fairway net policy ls` lists them", Kind.NOT_FOUND)
+
+
+def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
+    """By id, APP/NAME, or as files call it; unless `exact`, also by a NAME that only one app has. Raises Refused."""
+    volumes = [(full_name(each), each) for each in nameable(store).table(objects.Volume)]
+    for means in (
+        lambda name, each: text in (name, each.meta.id),
+        lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),
+        lambda _, each: text == each.meta.name and not exact,
+    ):
+        found = [(name, each) for name, each in volumes if means(name, each)]  # type: ignore[no-untyped-call]
+        if len(found) > 1:
+            raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in found)[:5])}; name one")
+        if found:
+            return found[0][1]
+    raise Refused(f"there is no volume {text!r}{did_you_mean(text, (name for name, _ in volumes))}", Kind.NOT_FOUND)

@@ -1,0 +1,214 @@
+"""Which addresses and zones a host may have in a stretched cluster. Pure; what is not allowed raises Refused."""
+
+from __future__ import annotations
+
+import ipaddress
+from copy import deepcopy
+
+from daemon.node.config.checks import public_address_error
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.network_settings import check_outside_pools
+from daemon.node.known_peers import has_voter_role
+from daemon.state.level import require_level
+from net.overlay.wireguard_keys import KEY_BYTES
+from proto import objects_pb2 as objects
+from proto.rules.paths import (
+    AUTOMATIC,
+    SITE_POOL,
+    SITE_PORT,
+    ZONE_LABEL,
+    inner_pool_clash,
+    is_stretched,
+    public_place,
+    read_public_place,
+    site_pool,
+    zone_of,
+)
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from spec.words import names_text
+
+_ZONE_ADVICE = f"--label {ZONE_LABEL}=NAME, the same on all hosts that reach each other at their private addresses"
+
+
+def is_public(node: objects.Node) -> bool:
+    return bool(node.public_address)
+
+
+def is_any_stretched(store: Store) -> bool:
+    """Also of a store that has no cluster yet."""
+    return any(map(is_stretched, store.table(objects.Cluster)))
+
+
+def zones_of(store: Store) -> list[str]:
+    return [str(each) for each in store.table(objects.Node).group_keys(_zone)]
+
+
+def set_public_address(node: objects.Node, text: str, seen: str = "") -> None:
+    """`text`: as operators write it; empty: none. `seen`: the address that the host's join came from."""
+    if text == AUTOMATIC:
+        if not seen or _is_private(seen):
+            why = f"this host reached the cluster from the private address {seen}" if seen else "only a join can tell"
+            raise Refused(f"the public address cannot be found out: {why}. Give it: --public-address ADDRESS")
+        text = seen
+    if text and (problem := public_address_error(text)):
+        raise Refused(f"public address: {problem}")
+    node.public_address, node.public_port = read_public_place(text) if text else ("", 0)
+
+
+def _is_private(address: str) -> bool:
+    ranges = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")  # RFC 1918, 6598, 4193
+    return any(ipaddress.ip_address(address) in ipaddress.ip_network(each) for each in ranges)
+
+
+def require_zone(store: Store, node: objects.Node) -> None:
+    """Of a new host. Hosts without a zone count as one site, and would send to each other in the clear."""
+    if ZONE_LABEL in node.meta.labels:
+        return
+    stretched = is_stretched(cluster_of(store))
+    if node.public_address or (stretched and "" not in zones_of(store)):
+        why = "it has a public address" if node.public_address else "the cluster has several sites"
+        raise Refused(f"{node.meta.name} needs a zone, since {why}: {_ZONE_ADVICE}")
+
+
+def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
+    """The cluster as it is once `node` is stored. The first public address stretches it; where its voters are in
+    several zones already, they get theirs one by one, and the last does."""
+    if not node.public_address and not is_stretched(cluster):
+        return cluster
+    before = store.get(objects.Node, node.meta.id)
+    if node.public_address:
+        _check_public(store, cluster, node)
+    if before is not None and before.public_address and not node.public_address:
+        _check_not_last(store, node)
+    _check_private(store, node)
+    if hidden := _hidden_voters(store, node):
+        mends = has_voter_role(node) and node.public_address and before is not None and zone_of(before) == zone_of(node)
+        if mends or (is_stretched(cluster) and not has_voter_role(node)):
+            return cluster
+        raise Refused(
+            f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
+            "Give them one (--public-address, or `fairway node public-address`), or keep all voters in one zone and "
+            "join the other hosts as workers",
+            Kind.NOT_POSSIBLE,
+        )
+    if not node.public_address or cluster.sites.relay_node_id:
+        return cluster
+    _check_site_pool(store, cluster)
+    after = deepcopy(cluster)
+    after.sites.relay_node_id = node.meta.id
+    return after
+
+
+def same_address(store: Store, node: objects.Node, address: str) -> list[objects.Node]:
+    """Other hosts that have this private address in the network that `node` is in."""
+    by_zone = bool(node.public_address) or is_any_stretched(store)
+    others = (each for each in store.table(objects.Node).grouped(_address, address) if each.meta.id != node.meta.id)
+    return [each for each in others if not by_zone or zone_of(each) == zone_of(node)]
+
+
+def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
+    """A host that named another's key would take its place in every tunnel."""
+    holders = store.table(objects.Node).grouped(_site_key, key.hex())
+    return len(key) == KEY_BYTES and all(each.meta.id == node_id for each in holders)
+
+
+def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -> None:
+    """Nobody can tell beforehand whether the host reaches its new neighbours."""
+    zone = zone_of(after)
+    if zone == zone_of(before) or not is_stretched(cluster_of(store)):
+        return
+    if others := [each.meta.name for each in store.table(objects.Node).grouped(_zone, zone)]:
+        raise Refused(
+            f"{after.meta.name} would share a site with {names_text(sorted(others), 'hosts')}, and reach them at their "
+            "private addresses, outside the tunnel between sites. If they are on one network, use --force",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> list[str]:
+    """Of a host that seems to be behind NAT, and that the voters will call at its private address."""
+    voters = store.table(objects.Node).where(has_voter_role)
+    known = (node.address, node.public_address, *node.description.addresses, *(each.address for each in voters))
+    if not seen or seen in known or ipaddress.ip_address(seen).is_loopback:
+        return []
+    if is_stretched(cluster) and all(zone_of(each) != zone_of(node) for each in voters if each.meta.id != node.meta.id):
+        return []
+    return [
+        f"this host reached the cluster from {seen}, but the voters will call it at {node.address}. If there is NAT in "
+        f"between, give it a zone of its own (--label {ZONE_LABEL}=NAME), and the voters a public address "
+        "(`fairway node public-address`)"
+    ]
+
+
+def _check_public(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
+    require_level(store, SITES_LEVEL, "public addresses")
+    if (":" in node.public_address) != (":" in node.address):
+        version = ipaddress.ip_address(node.address).version
+        raise Refused(f"the public address {node.public_address} must be an IPv{version} address, as {node.address} is")
+    check_outside_pools(cluster.network, node.public_address)
+    _check_outside_tunnel(node.meta.name, node.public_address)
+    if clash := inner_pool_clash(node.meta.name, node.public_address):
+        raise Refused(clash, Kind.CONFLICT)
+    for other in store.table(objects.Node).grouped(_public_address, node.public_address):
+        if other.meta.id != node.meta.id and (other.public_port or SITE_PORT) == (node.public_port or SITE_PORT):
+            raise Refused(
+                f"{public_place(node)} is the public address of {other.meta.name} already. Hosts behind one router "
+                f"need none; or forward another UDP port of the router to {SITE_PORT} here, and give ADDRESS:PORT",
+                Kind.CONFLICT,
+            )
+
+
+def _check_private(store: Store, node: objects.Node) -> None:
+    _check_outside_tunnel(node.meta.name, node.address)
+    for other in same_address(store, node, node.address):
+        raise Refused(
+            f"{other.meta.name} has the address {node.address} too, so the two cannot be in one zone", Kind.CONFLICT
+        )
+
+
+def _hidden_voters(store: Store, node: objects.Node) -> list[str]:
+    """Once `node` is stored, the names of those without a public address, where voters are in several zones. Consensus
+    must not depend on a relay that consensus chooses."""
+    others = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]
+    voters = [*others, node] if has_voter_role(node) else others
+    several = len(set(map(zone_of, voters))) > 1
+    return sorted(each.meta.name for each in voters if several and not each.public_address)
+
+
+def _check_not_last(store: Store, node: objects.Node) -> None:
+    if len(store.table(objects.Node).where(is_public)) == 1 and len(zones_of(store)) > 1:
+        raise Refused(
+            f"{node.meta.name} is the only host with a public address: without it the sites cannot reach each other",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _check_site_pool(store: Store, cluster: objects.Cluster) -> None:
+    for pool in (cluster.network.host_pool, cluster.network.vip_pool):
+        if ipaddress.ip_network(pool).overlaps(ipaddress.ip_network(SITE_POOL)):
+            raise Refused(f"the pool {pool} overlaps {SITE_POOL}, which the tunnel between sites uses", Kind.CONFLICT)
+    for node in store.table(objects.Node):
+        _check_outside_tunnel(node.meta.name, node.address)
+
+
+def _check_outside_tunnel(name: str, address: str) -> None:
+    if address and ipaddress.ip_address(address) in ipaddress.ip_network(pool := site_pool(address)):
+        raise Refused(f"{name} is at {address}, within {pool}, which the tunnel between sites uses", Kind.CONFLICT)
+
+
+def _zone(node: objects.Node) -> list[str]:
+    return [zone_of(node)]
+
+
+def _address(node: objects.Node) -> list[str]:
+    return [node.address]
+
+
+def _public_address(node: objects.Node) -> list[str]:
+    return [node.public_address] if node.public_address else []
+
+
+def _site_key(node: objects.Node) -> list[str]:
+    return [node.site_key.hex()] if node.site_key else []

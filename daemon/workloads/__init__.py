@@ -1,0 +1,1 @@
+"""Plans what operators ask for: deploys, commands and images."""

@@ -1,0 +1,121 @@
+"""Growing the cluster's address pools. Pure.
+
+A pool grows to a network that contains it, so that no address in use changes and hosts still match it by one prefix.
+The host pool may come to enclose the VIP pool, as the default one does at its first step; no host gets a block there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
+from ipaddress import IPv4Network, ip_network
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.address_pools import Reached, network_text
+from daemon.node.identity.network_settings import read_pool
+from daemon.state.leases import FLOATING_PREFIX, block_count
+from daemon.state.level import require_level
+from proto import objects_pb2 as objects
+from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
+from proto.rules.paths import INNER_POOL
+from raft.features import MONITORING_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.words import names_text
+
+_PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
+
+
+def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
+    """The cluster with the new pools. Raises Refused where anything that the store knows of is in their way."""
+    require_level(store, MONITORING_LEVEL, "larger address pools")
+    cluster = deepcopy(next(iter(store.table(objects.Cluster))))
+    settings = cluster.network
+    hosts = _larger("host pool", settings.host_pool, request.host_pool)
+    vips = _larger("VIP pool", settings.vip_pool, request.vip_pool)
+    if hosts.subnet_of(vips):
+        raise Refused(f"the VIP pool {vips} would contain the host pool {hosts}")
+    for node in store.table(objects.Node):
+        if node.network.block and IPv4Network(node.network.block).overlaps(vips):
+            raise Refused(f"{vips} contains {node.network.block}, the block of host {node.meta.name}", Kind.CONFLICT)
+    for text, what in _in_use(store, settings):
+        if pool := _newly_covering(text, settings, [hosts, vips]):
+            raise Refused(f"{pool} would contain {text}, {what}", Kind.CONFLICT)
+    settings.host_pool, settings.vip_pool = str(hosts), str(vips)
+    return cluster
+
+
+def plan_grow_pools(
+    store: Store, request: GrowPoolsRequest, reached: Mapping[str, Sequence[Reached]]
+) -> tuple[TransactionBuilder, GrowPoolsReply]:
+    """`reached`: by node id, the networks that each host has a route to, of those that have answered. Raises
+    Refused."""
+    before, after = next(iter(store.table(objects.Cluster))), grown(store, request)
+    reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
+    if after == before:
+        return TransactionBuilder(), reply
+    pools = [IPv4Network(each) for each in (after.network.host_pool, after.network.vip_pool)]
+    added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
+    unasked: list[str] = []
+    cut_off: dict[str, list[str]] = {}  # host names by network, in words
+    hidden: dict[str, list[str]] = {}
+    for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
+        if node.meta.id not in reached:
+            unasked.append(node.meta.name)
+        for network in reached.get(node.meta.id, ()):
+            if _newly_covering(network.cidr, before.network, added):
+                cut_off.setdefault(network_text(network), []).append(node.meta.name)
+            elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in added):
+                hidden.setdefault(network_text(network), []).append(node.meta.name)
+    problems = [f"{names_text(names, 'hosts')} would be cut off from {each}" for each, names in cut_off.items()]
+    if unasked:
+        problems.append(f"the routes of {names_text(unasked, 'hosts')} are not known, for lack of an answer")
+    if problems and not request.force:
+        raise Refused(f"{'; '.join(problems)}; --force grows the pool all the same", Kind.CONFLICT)
+    reply.warnings.extend(problems)
+    reply.warnings.extend(
+        f"the part of {each} that lies in the pool is out of reach for {names_text(names, 'hosts')} now"
+        for each, names in hidden.items()
+    )
+    return TransactionBuilder().update(after), reply
+
+
+def _larger(what: str, present: str, wanted: str) -> IPv4Network:
+    before = IPv4Network(present)
+    after = read_pool(what, wanted) if wanted else before
+    if not before.subnet_of(after):
+        raise Refused(f"the {what} {before} can only grow to a network that contains it, such as {before.supernet()}")
+    if _is_private(before) and not _is_private(after):
+        raise Refused(f"{after} contains public addresses, which no host or task would reach any more")
+    return after
+
+
+def _is_private(pool: IPv4Network) -> bool:
+    return any(pool.subnet_of(each) for each in _PRIVATE)
+
+
+def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4Network]) -> IPv4Network | None:
+    """The pool that contains this address or network, unless one did before."""
+    network = ip_network(text, strict=False)
+    if not isinstance(network, IPv4Network):
+        return None
+    if any(network.subnet_of(IPv4Network(each)) for each in (before.host_pool, before.vip_pool)):
+        return None
+    return next((pool for pool in pools if network.subnet_of(pool)), None)
+
+
+def _in_use(store: Store, settings: objects.NetworkSettings) -> Iterator[tuple[str, str]]:
+    """Addresses and networks outside of the pools, and what each is."""
+    for half in IPv4Network(INNER_POOL).subnets():
+        yield str(half), "which is for WireGuard's devices"
+    for cidr in settings.trusted_cidrs:
+        yield cidr, "a trusted source"
+    for node in store.table(objects.Node):
+        for address in filter(None, (node.address, *node.description.addresses)):
+            yield address, f"an address of host {node.meta.name}"
+    for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
+        yield lease.meta.name.removeprefix(FLOATING_PREFIX), "a floating address"
+    for service in store.table(objects.Service):
+        for addresses in service.spec.fixed_addresses.values():
+            for address in addresses.values:
+                yield address, f"a fixed address of {service.app}/{service.meta.name}"

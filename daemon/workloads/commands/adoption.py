@@ -1,0 +1,93 @@
+"""A volume takes the data that lie unused on a host. Pure. What it had before stays on its host, unused in turn."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.leader.orchestration.placement.volume_search import stop_users, take_found
+from daemon.node.errors import Kind, Refused
+from daemon.state import claims, unused_data
+from daemon.state.backups import is_guarded, series_of
+from daemon.state.draft import Draft
+from daemon.state.tenants import host_refusal
+from daemon.state.volumes import check_unused, clones_of
+from proto.data_backups_pb2 import BackupStatus
+from proto.objects_pb2 import Node, Service, Task, Volume
+from proto.storage_pb2 import UnusedData
+from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
+
+FIRST_BACKUP_MS = 300_000  # until its service runs again, which a dump needs
+
+
+def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
+    """`volume` is being edited. Returns it as it is afterwards, with the id of the folder. Raises Refused."""
+    data = _choose(draft, volume, node)
+    _check(draft, volume, node, data)
+    stop_users(draft, volume, f"volume {volume.meta.name} has adopted other data")
+    if _has_data(volume) and volume.HasField("backup_status"):
+        _begin_series(draft, volume)
+    if data.find.volume_id != volume.meta.id:
+        volume = _with_id(draft, volume, data.find.volume_id)
+    for name in ("snapshots", "source"):
+        volume.ClearField(name)
+    volume.unchanged = False
+    volume.search.finds[node.meta.id].CopyFrom(data.find)
+    take_found(draft, volume, node)
+    return volume
+
+
+def _has_data(volume: Volume) -> bool:
+    return claims.has_held_data(volume) and not volume.HasField("search")
+
+
+def _begin_series(draft: Draft, volume: Volume) -> None:
+    """Its backups say nothing of the adopted data."""
+    status = BackupStatus(series=draft.new_id(), guarded=is_guarded(volume), adopted_unix_ms=draft.now_unix_ms)
+    status.incomplete_ids.extend(volume.backup_status.incomplete_ids)
+    status.due_unix_ms = draft.now_unix_ms + FIRST_BACKUP_MS if volume.backup.cron else 0
+    volume.backup_status.CopyFrom(status)
+
+
+def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
+    unused = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
+    unknown = [each for each in unused if draft.store.get(Volume, each.find.volume_id) is None]
+    found = [each for each in unused if each.find.volume_id == volume.meta.id]
+    found += [each for each in unknown if (each.app, each.name) == (volume.app, volume.meta.name)]
+    if not found and (aside := unused_data.set_aside(draft.store).get(volume.meta.id)):
+        raise _refusal(volume, "; ".join(unused_data.set_aside_words(full_name(volume), aside)))
+    if not found:
+        raise Refused(f"{node.meta.name} has no unused data of volume {full_name(volume)}", Kind.NOT_FOUND)
+    if len(found) > 1:
+        places = unused_data.places_text((node, each) for each in found)
+        raise _refusal(volume, f"there are several, in {places}; move all but one out of the pool")
+    return found[0]
+
+
+def _check(draft: Draft, volume: Volume, node: Node, data: UnusedData) -> None:
+    driver = driver_of(volume.storage)
+    if driver not in (LOCAL, IMAGE) or volume.driver_options or (driver == IMAGE and not data.find.claim):
+        raise _refusal(volume, f"it has another driver than {data.path}; use `fairway volume import`")
+    if why := host_refusal(node, volume.meta.tenant):
+        raise _refusal(volume, f"{node.meta.name} is {why}")
+    busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
+    if busy or clones_of(draft.store, volume):
+        raise _refusal(volume, "it is being moved, cloned, backed up or restored")
+    if _has_data(volume):
+        check_unused(volume, (task for task in draft.store.table(Task) if task.node_id))
+
+
+def _with_id(draft: Draft, volume: Volume, volume_id: str) -> Volume:
+    for service in draft.store.table(Service):
+        if volume.meta.id in service.spec.external_volumes.values():
+            raise _refusal(volume, f"{service.app}/{service.meta.name} has it as an external volume; remove that first")
+    after = deepcopy(volume)
+    if volume.HasField("backup_status"):
+        after.backup_status.series = series_of(volume)
+    after.meta.id, after.meta.version = volume_id, 0
+    after.ClearField("copies")
+    draft.delete(volume)
+    return draft.create(after)
+
+
+def _refusal(volume: Volume, why: str) -> Refused:
+    return Refused(f"volume {full_name(volume)} cannot adopt the data: {why}", Kind.NOT_POSSIBLE)

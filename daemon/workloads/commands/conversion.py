@@ -1,0 +1,58 @@
+"""`volume convert`: another driver, file system, pool or size for a volume that has data. Pure."""
+
+from __future__ import annotations
+
+from daemon.leader.orchestration.placement.volumes import why_busy
+from daemon.node.errors import Kind, Refused
+from daemon.state import claims
+from daemon.state.draft import Draft
+from daemon.state.storage_changes import change_storage, is_convertible
+from daemon.state.volume_group import Group
+from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
+from proto.storage_pb2 import Storage, VolumeConversion
+from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, standalone_problems, volume_and_slots
+
+
+def convert(draft: Draft, named: Volume, asked: Storage) -> None:
+    """Also the volumes that slots have of it. Raises Refused."""
+    if problems := standalone_problems(asked):
+        raise Refused("; ".join(map(str, problems)))
+    asked, nodes = settled(asked), {node.meta.id: node for node in draft.store.table(Node)}
+    beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
+    due = [each for each in volume_and_slots(named, beside) if not each.removing and each.storage != asked]
+    for volume in due:
+        if why := _why_not(draft, volume, asked, nodes):
+            raise Refused(f"volume {full_name(volume)} cannot be converted: {why}", Kind.NOT_POSSIBLE)
+    for volume in map(draft.edit, due):
+        volume.ClearField("failure")
+        if not volume.node_id:
+            change_storage(draft, volume, asked)
+            continue
+        home, new = nodes[volume.node_id], Volume(meta=volume.meta, storage=asked)
+        if refusal := draft.pools.refusal(home, [new]):
+            words = f"{home.meta.name} {refusal.verb_one} beside the old data"
+            raise Refused(f"volume {full_name(volume)} cannot be converted: {words}", Kind.NOT_POSSIBLE)
+        claims.claim_folder(volume, home)
+        pool = draft.pools.reserve(home, new)
+        volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=asked, pool=pool))
+
+
+def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node]) -> str:
+    if not is_convertible(volume.storage) or not is_convertible(asked):
+        kinds = f"{kind_words(volume.storage)} to {kind_words(asked)}"
+        return f"only the drivers {LOCAL} and {IMAGE} can, not {kinds}; export its data and import them"
+    if volume.copies:
+        return "it has copies; deploy it without `copies` first, and wait until they are removed"
+    if not volume.node_id:
+        return ""
+    if volume.snapshots:
+        names = ", ".join(each.name for each in volume.snapshots)
+        return (
+            f"its snapshots would be lost ({names}); export them, and remove them with `fairway volume snapshot --rm`"
+        )
+    if nodes.get(volume.node_id, Node()).state != NODE_STATE_READY:
+        return "its host does not answer"
+    if volume.problem or claims.is_lost(volume):
+        return volume.problem or "it was set aside by a failover"
+    as_stored = Draft(draft.store, draft.now_unix_ms, draft.new_id)
+    return why_busy(as_stored, Group(as_stored, volume, nodes))

@@ -1,0 +1,135 @@
+"""What operators change of jobs: their settings, their schedules, and runs that are begun by hand. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from daemon.leader.orchestration.services.job_runs import begin_run, going
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import id_of
+from daemon.state.disk_use import is_disk_stopped
+from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
+from daemon.state.tasks import after_end, ended, named_volumes, succeeded, wanted
+from daemon.state.volumes import spec_of_slot
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import WORKLOADS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+NAME_CHARACTERS_MAX = 63  # a label of DNS
+ONCE_CHARACTERS = 6
+
+
+def completion_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
+    """Reasons why a job runs anew, besides those of any service."""
+    if not is_job(after) or before.replicas == after.replicas:
+        return []
+    return [f"completions {before.replicas} -> {after.replicas}"]
+
+
+def settle_runs(before: objects.Service, after: objects.Service) -> None:
+    """A new schedule begins now; what is no job has no runs. Changes `after` in place."""
+    if not is_job(after.spec):
+        after.ClearField("runs")
+    if before.spec.schedule != after.spec.schedule or before.removing or not after.spec.HasField("schedule"):
+        after.scheduled_to_unix_ms = after.next_run_unix_ms = 0
+
+
+def failed_before(service: objects.Service, tasks: Iterable[objects.Task]) -> list[str]:
+    """Why a deploy that changes nothing of what runs once has it run again: others may wait for it."""
+    if is_job(service.spec):
+        runs = [run for run in service.runs if run.generation == service.generation]
+        failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
+        return ["its last run has failed"] if failed and not service.spec.HasField("schedule") else []
+    over = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
+    given_up = any(not succeeded(task) and after_end(task, 0) is None for task in over)
+    return ["its last task has failed"] if given_up else []
+
+
+def plan_trigger(service: objects.Service, now_unix_ms: int) -> tuple[objects.Service, TransactionBuilder]:
+    """The job as it is with another run. Raises Refused."""
+    name = f"{service.app}/{service.meta.name}"
+    if not is_job(service.spec):
+        raise Refused(f"service {name} is not a job", Kind.NOT_POSSIBLE)
+    if service.removing:
+        raise Refused(f"job {name} is being removed", Kind.NOT_POSSIBLE)
+    overlap = service.spec.schedule.overlap  # forbid, where there is no schedule
+    if overlap == objects.Schedule.OVERLAP_FORBID and (runs := going(service)):
+        raise Refused(
+            f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
+        )
+    after = objects.Service()
+    after.CopyFrom(service)
+    begin_run(after, now_unix_ms)
+    return after, TransactionBuilder().update(after)
+
+
+def plan_run_once(
+    store: Store, service: objects.Service, request: control.RunOnceRequest, new_id: Callable[[], str]
+) -> tuple[objects.Service, TransactionBuilder]:
+    """A job of one task as that of a service, without what its clients see of it. Raises Refused."""
+    identifier = id_of(request.request_id) if request.request_id else new_id()
+    made = store.get(objects.Service, identifier)
+    if made is not None:  # the answer to the first try was lost
+        return made, TransactionBuilder()
+    name = f"{service.app}/{service.meta.name}"
+    if service.removing:
+        raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
+    # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
+    tasks = store.table(objects.Task).by("service", service.meta.id)
+    slot = min((task.slot for task in tasks if wanted(task) and is_disk_stopped(task)), default=0)
+    if has_own_volumes(service.spec) and named_volumes(service.spec) and not slot:
+        raise Refused(
+            f"each task of service {name} has volumes of its own, so there is none for another task: "
+            f"use `fairway exec {name}`",
+            Kind.NOT_POSSIBLE,
+        )
+    once = once_of(service, identifier)
+    once.spec.CopyFrom(spec_once(spec_of_slot(service.spec, slot)))
+    container = once.spec.container
+    if request.HasField("command"):
+        container.command.CopyFrom(request.command)
+    container.environment.update(request.environment)
+    container.user = request.user or container.user
+    container.working_dir = request.working_dir or container.working_dir
+    if request.attached:
+        container.attached, container.tty, container.stdin_open = True, request.tty, request.stdin
+    return once, TransactionBuilder().create(once).needs(WORKLOADS_LEVEL)
+
+
+def once_of(service: objects.Service, identifier: str) -> objects.Service:
+    """A service for one task with the same image and permissions. It has no spec yet."""
+    once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
+    short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
+    once.meta.id, once.meta.name = identifier, f"{short}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
+    once.meta.tenant, once.meta.format = service.meta.tenant, service.meta.format
+    return once
+
+
+def spec_once(spec: objects.ServiceSpec) -> objects.ServiceSpec:
+    """What is left of a service for one task that is no part of it and is not tried again."""
+    once = objects.ServiceSpec(
+        kind=objects.SERVICE_KIND_JOB,
+        job=objects.Job(once=True),
+        replicas=1,
+        restart=objects.RestartPolicy(condition=objects.RestartPolicy.CONDITION_NONE),
+        endpoint_mode=objects.ENDPOINT_MODE_DNSRR,
+        resources=spec.resources,
+        constraints=spec.constraints,
+        networks=spec.networks,
+        external_networks=spec.external_networks,
+        external_volumes=spec.external_volumes,
+        links=spec.links,
+    )
+    once.container.CopyFrom(spec.container)
+    for name in ("healthcheck", "post_start", "pre_stop"):
+        once.container.ClearField(name)
+    once.container.ClearField("probes")
+    once.container.ClearField("network_shared")
+    once.container.healthcheck.test.append("NONE")
+    if spec.HasField("policy"):
+        once.policy.CopyFrom(spec.policy)
+    if spec.http.HasField("mesh"):
+        once.http.mesh.SetInParent()
+    return once

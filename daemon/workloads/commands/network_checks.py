@@ -1,0 +1,110 @@
+"""Runs the hosts' planners of firewall and DNS on an app or on policies, before they are stored. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from daemon.node.errors import Refused, about
+from daemon.node.host.safe_values import SafeValues
+from daemon.state.endpoints import frontend_with
+from net import model
+from net.desired_changes import DesiredIndex
+from net.dns.names import NameIndex
+from net.firewall import faults
+from net.firewall.rules import RulesetPlan
+from net.policy import EGRESS, INGRESS
+from net.samples import SAMPLE_CONFIG, SAMPLE_HOST, task_address, virtual_address
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.process.fault_boundary import Part
+from spec.app import DEFAULT_TENANT
+from spec.problems import Path
+
+_KEYS = {faults.PORTS: ("ports",), faults.FIXED: ("networks",), faults.POLICY: ("x-fairway", "policy")}
+
+
+def has_rules(spec: objects.ServiceSpec) -> bool:
+    """Whether the firewall gets more from the service than what the cluster itself assigns."""
+    return spec.HasField("policy") or bool(spec.fixed_addresses) or any(each.published for each in spec.ports)
+
+
+def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> model.DesiredNetwork:
+    """Returns the network of a host that runs one task of each service. Names stand for ids."""
+    values, frontends = values or SafeValues(faults.PLANNER), []
+    for name in sorted(each for each in app.services if app.services[each].networks):
+        meta = objects.Meta(id=name, name=name, tenant=app.tenant or DEFAULT_TENANT)
+        service = objects.Service(meta=meta, app=app.name, spec=app.services[name])
+        frontends.append(
+            values.frontend(frontend_with(service, {each: f"{each}.id" for each in service.spec.networks}))
+        )
+    return _host_with(frontends)
+
+
+def check_network(app: control.AppSpec) -> None:
+    """Raises Refused, with the path of the key, for what a host could not apply."""
+    values = SafeValues(faults.PLANNER)
+    desired = sample_network(app, values)
+    if (found := _first_fault(desired, values.boundary.faults)) is not None:
+        part, error = found
+        rules = _rule_paths(desired, part.owner_id)
+        below = (*_KEYS[faults.POLICY], *rules[part]) if part in rules else _KEYS.get(part.name, ())
+        with about(("services", part.owner_id, *below)):
+            raise Refused(f"hosts cannot apply service {app.name}/{part.owner_id}: {error}")
+
+
+def check_policies(policies: Mapping[int, objects.Policy]) -> None:
+    """The same for policies that are applied by themselves, by their index in the request."""
+    values, frontends = SafeValues(faults.PLANNER), []
+    for index, stored in policies.items():
+        name, tried = str(index), objects.Policy()
+        tried.CopyFrom(stored)
+        tried.meta.id = name
+        # As the policy of a service it selects nothing else, so the work is linear.
+        frontends.append(
+            model.Frontend(name, name, name, stored.meta.tenant, "", (), ("any",), policy=values.policy(tried))
+        )
+    desired = _host_with(frontends)
+    if (found := _first_fault(desired, values.boundary.faults)) is not None:
+        part, error = found
+        with about(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
+            raise Refused(f"hosts cannot apply policy {policies[int(part.owner_id)].meta.name}: {error}")
+
+
+def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
+    tasks = [
+        model.LocalTask(each.service_id, task_address(number), each.networks, service_id=each.service_id)
+        for number, each in enumerate(frontends)
+    ]
+    network_ids = sorted({network_id for each in frontends for network_id in each.networks})
+    return model.DesiredNetwork(
+        SAMPLE_CONFIG,
+        SAMPLE_HOST,
+        frontends=[replace(each, vip=virtual_address(number)) for number, each in enumerate(frontends)],
+        endpoints=[
+            model.Endpoint(e.task_id, f"{e.task_id}.1", e.service_id, SAMPLE_HOST.node_id, e.address, True, e.networks)
+            for e in tasks
+        ],
+        networks=[model.NetworkInfo(each, number, each, "", "") for number, each in enumerate(network_ids, start=1)],
+        tasks=tuple(tasks),
+    )
+
+
+def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -> tuple[Part, str] | None:
+    firewall, names, index = faults.FirewallFaults(), NameIndex(), DesiredIndex()
+    firewall.search(desired, lambda: RulesetPlan("fwx0", "fwt*"), lambda _: None)
+    services = {each.service_id for each in desired.frontends}
+    if part := next((each for each in firewall.failed_parts(desired) if each.owner_id in services), None):
+        return part, firewall.faults[part.owner_id]
+    names.advance(desired, index, index.advance(desired))
+    return next(((Part(owner_id), error) for owner_id, error in {**names.faults, **unreadable}.items()), None)
+
+
+def _rule_paths(desired: model.DesiredNetwork, service_id: str) -> dict[Part, Path]:
+    return {
+        part: (direction, index)
+        for service in desired.frontends
+        if service.service_id == service_id and service.policy is not None
+        for direction in (INGRESS, EGRESS)
+        for index, (part, _) in enumerate(faults.rule_parts(service.policy, direction))
+    }

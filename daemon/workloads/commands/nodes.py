@@ -1,0 +1,219 @@
+"""Changing and removing a host on an operator's word. Pure: each gives its answer and a transaction."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.node_names import labels_error
+from daemon.state import site_rules as rules
+from daemon.state.backups import is_guarded, note_loss
+from daemon.state.claims import has_held_data, outlives_host
+from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
+from daemon.state.draft import Draft
+from daemon.state.leases import leases_held_by
+from daemon.state.lookup import find_node
+from daemon.state.routes import routed_services, serves_ingress
+from daemon.state.task_steps import mark_lost
+from daemon.state.tasks import ended, kept
+from daemon.state.tenants import name_in_cluster
+from daemon.state.volume_group import Group
+from daemon.workloads.commands.permissions import without_permissions_on
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate
+from proto.rules.paths import public_place, zone_of
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.words import names_text
+
+REASON_CHARACTERS_MAX = 300
+
+
+def plan_update_node(
+    store: Store, request: control.UpdateNodeRequest, actor: str = "", now_unix_ms: int = 0
+) -> tuple[objects.Node, TransactionBuilder]:
+    """The node as it will be: availability, labels and public address. Raises Refused."""
+    builder = TransactionBuilder()
+    before = find_node(store, request.node)
+    after = deepcopy(before)
+    if request.availability == objects.AVAILABILITY_ACTIVE:
+        _activate(after)
+    elif request.availability != objects.AVAILABILITY_UNSPECIFIED:
+        _cordon(after, request, actor, now_unix_ms)
+    for key in request.remove_labels:
+        if key not in before.meta.labels:
+            raise Refused(f"{before.meta.name} has no label {key!r}", Kind.NOT_FOUND)
+        after.meta.labels.pop(key, None)
+    after.meta.labels.update(request.set_labels)
+    problem = labels_error(after.meta.labels)
+    if problem is not None:
+        raise Refused(problem)
+    if request.HasField("public_address"):
+        rules.set_public_address(after, request.public_address)
+    cluster = cluster_of(store)
+    if (zone_of(after), public_place(after)) != (zone_of(before), public_place(before)):
+        cluster = rules.with_node(store, cluster, after)
+        if not request.force:
+            rules.check_zone_change(store, before, after)
+    if after != before:
+        builder.update(after)
+    if serves_ingress(before) and not serves_ingress(after) and _issues_route_keys(store):
+        cluster = _with_new_route_keys(cluster)
+    if cluster != cluster_of(store):
+        builder.update(cluster)
+    return after, builder
+
+
+def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
+    """For a node that leaves the cluster: the keys that it had are replaced."""
+    had_keys = node.voter or serves_ingress(node)
+    return _with_new_route_keys(cluster) if had_keys and _issues_route_keys(store) else cluster
+
+
+def _issues_route_keys(store: Store) -> bool:
+    return any(each.chain_pem or not each.HasField("own") for each in store.table(Certificate))
+
+
+def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
+    """The leader then orders every certificate again (daemon/network/ingress/certificates/controller.py)."""
+    after = deepcopy(cluster)
+    after.route_key_epoch += 1
+    return after
+
+
+def _activate(node: objects.Node) -> None:
+    cordons = cordons_of(node)
+    if cordons and all(each.holder != OPERATORS for each in cordons):
+        raise Refused(
+            f"{node.meta.name} is cordoned for {cordons[0].owner}, which removes that cordon itself. To take it out of "
+            f"a maintenance run: `fairway maintenance skip {node.meta.name}`",
+            Kind.NOT_POSSIBLE,
+        )
+    remove_cordon(node, OPERATORS)
+
+
+def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, now_unix_ms: int) -> None:
+    if len(request.reason) > REASON_CHARACTERS_MAX:
+        raise Refused(f"a reason has at most {REASON_CHARACTERS_MAX} characters")
+    before = next((each for each in cordons_of(node) if each.holder == OPERATORS), objects.Cordon())
+    cordon = objects.Cordon(
+        owner=actor,
+        reason=request.reason or before.reason,
+        availability=request.availability,
+        since_unix_ms=(before.since_unix_ms if before.availability >= request.availability else 0) or now_unix_ms,
+    )
+    set_cordon(node, cordon)
+
+
+def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[str, TransactionBuilder]:
+    """What to tell, and the transaction: the node, its leases, and its tasks as lost for good.
+
+    Raises Refused (NOT_POSSIBLE) where something would be lost, unless the request says force."""
+    node = find_node(store, request.node)
+    tasks = store.table(objects.Task).by("node", node.meta.id)
+    volumes = store.table(objects.Volume).by("node", node.meta.id)
+    if not request.force:
+        _check_removable(node, [task for task in tasks if not ended(task)], volumes)
+        _check_none_kept(node, tasks)
+    builder = TransactionBuilder()
+    for lease in leases_held_by(store, node.meta.id):
+        builder.delete(lease)
+    for task in tasks:
+        lose_task(store, builder, task, f"host {node.meta.name} was removed from the cluster")
+    volumes = [_guarded(each) for each in volumes] if cluster_of(store).strict else volumes
+    for volume in volumes:
+        after = deepcopy(volume)
+        if not volume.HasField("claim"):  # the others must wait for their leases
+            if has_held_data(volume):
+                note_loss(after)
+            after.node_id = ""
+        if after != store.get(objects.Volume, volume.meta.id):
+            builder.update(after)
+    for image in store.table(objects.Image):
+        if node.meta.id in image.node_ids:
+            known = deepcopy(image)
+            known.node_ids.remove(node.meta.id)
+            builder.update(known)
+    cluster = without_its_route_keys(store, without_permissions_on(cluster_of(store), node.meta.id), node)
+    if cluster != cluster_of(store):
+        builder.update(cluster)
+    builder.delete(node)
+    message = f"{node.meta.name} was removed."
+    draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
+    if taken := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
+        message += f" Other hosts take over {_volumes(taken)}."
+    if waiting := [each for each in volumes if each not in taken and is_guarded(each) and has_held_data(each)]:
+        message += f" The tasks of {_volumes(waiting)} wait for `fairway volume restore --all`."
+    if empty := [each for each in volumes if each not in taken and each not in waiting]:
+        message += f" What it held of {_volumes(empty)} is no longer in the cluster; they start empty on other hosts."
+    if waiting or any(map(has_held_data, empty)):
+        message += " The data stay on its disks: if it joins again, `fairway volume adopt` brings them back."
+    routes = (route for each in routed_services(store) for route in each.spec.http.routes)
+    had_keys = node.voter or serves_ingress(node)
+    if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
+        message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
+    return message, builder
+
+
+def _guarded(volume: objects.Volume) -> objects.Volume:
+    """Its tasks wait for an operator, also if it has no backups."""
+    after = deepcopy(volume)
+    if has_held_data(volume):
+        after.backup_status.guarded = True
+    return after
+
+
+def _taken_over(group: Group, volume: objects.Volume) -> bool:
+    """Copies are of no use to tasks that are bound to their host."""
+    return outlives_host(volume) and not (volume.copies and group.why_pinned(by_itself=False))
+
+
+def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: list[objects.Volume]) -> None:
+    name = node.meta.name
+    if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING:
+        why = "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
+        raise Refused(
+            f"{name} {why} first with `fairway node drain {name}`, or remove it at once with --force",
+            Kind.NOT_POSSIBLE,
+        )
+    if tasks and node.state != objects.NODE_STATE_DOWN:
+        raise Refused(
+            f"{name} still runs {len(tasks)} task{'s' if len(tasks) > 1 else ''}; wait until the drain is done "
+            f"(`fairway node show {name}`), or remove it at once with --force",
+            Kind.NOT_POSSIBLE,
+        )
+    if volumes:
+        raise Refused(
+            f"{name} holds the data of {_volumes(volumes)}, which would be lost to the cluster; move them "
+            "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
+            "or give them up with --force. To repair a damaged host, leave it in the cluster: `fairway status` there "
+            "says how",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
+    if names := sorted(f"{task.app}/{task.meta.name}" for task in tasks if kept(task)):
+        raise Refused(
+            f"{node.meta.name} may only be cut off, and still run {names_text(names, 'tasks')}. To replace its tasks: "
+            f"`fairway node drain {node.meta.name}`; or remove it at once with --force",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _volumes(volumes: list[objects.Volume]) -> str:
+    names = sorted(map(name_in_cluster, volumes))
+    return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', len(names))}"
+
+
+def lose_task(store: Store, builder: TransactionBuilder, task: objects.Task, why: str) -> None:
+    after = deepcopy(task)
+    if not ended(task):
+        mark_lost(after, why)
+    after.address = ""
+    if after != task:
+        builder.update(after)
+    for lease in leases_held_by(store, task.meta.id):
+        builder.delete(lease)

@@ -1,0 +1,46 @@
+"""What an operator gives away by allowing mounts in or above the folders of Fairway and containerd. Pure."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from daemon.node.config.sections import DEFAULT_PATH, Config
+from daemon.node.host import saved_view
+from daemon.state.permissions import MOUNT, is_below
+from proto.objects_pb2 import Permission
+
+_CONTAINERD_ROOT = Path("/var/lib/containerd")
+
+
+def mount_warnings(permission: Permission, config: Config) -> list[str]:
+    """`config`: the leader's. Other hosts may have the default folders instead."""
+    if permission.kind != MOUNT or not permission.value.startswith("/"):
+        return []
+    path = permission.value
+    paths = [path, path.removeprefix("/var") if is_below(path, "/var/run") else path]  # a link to /run
+    found = {
+        str(folder): what
+        for folder, what in (*_folders(config), *_folders(Config()))
+        if any(is_below(str(folder), each) or is_below(each, str(folder)) for each in paths)
+    }
+    if not found:
+        return []
+    reached = "; ".join(f"{what} ({folder})" for folder, what in found.items())
+    return [f"tasks that mount {path} can reach {reached}. Allow a narrower path unless you trust them like root"]
+
+
+def _folders(config: Config) -> list[tuple[Path, str]]:
+    state, run = config.host.state_folder, config.host.run_folder
+    return [
+        (config.identity_folder, "the cluster key and the host's certificates"),
+        (state / "raft", "the cluster's store"),
+        *((state / name, "the environments of tasks") for name in saved_view.FILES),
+        (config.storage.volumes_folder, "the data of volumes"),
+        (run.with_name(f"{run.name}-volumes"), "mounted volumes"),
+        (run, "secrets and the socket of fairwayd"),
+        (run.with_name(f"{run.name}-proxy"), "the TLS keys of routes"),
+        (config.containerd.socket.parent, "the socket of containerd"),
+        (config.containerd.runc_root, "the state of containers"),
+        (_CONTAINERD_ROOT, "the images and containers of containerd"),
+        (DEFAULT_PATH.parent, "the settings of fairwayd"),
+    ]

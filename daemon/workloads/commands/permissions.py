@@ -1,0 +1,220 @@
+"""`fairway allow`: what operators let tasks ask of hosts, given and taken back. Pure; raises Refused."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.level import require_level
+from daemon.state.lookup import find_node, find_tenant
+from daemon.state.permissions import (
+    ADDRESS,
+    ALL_CAPABILITIES,
+    CAPABILITY,
+    DEVICE,
+    EXPORT,
+    HOST_NETWORK,
+    LIMITED,
+    LOG_RECEIVER,
+    MOUNT,
+    PRIVILEGED,
+    WITH_VALUE,
+    WORDS,
+    clean_path,
+)
+from daemon.state.tenants import Strictness, isolated_tenant, isolated_tenants
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Permission, PermissionView
+from proto.rules.addresses import parse_network
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
+from proto.rules.roles import scope_text
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, SITES_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from runtime.errors import InvalidRequest
+from runtime.oci.capabilities import normalise
+from spec.app import DEFAULT_TENANT, app_name_problem
+
+PERMISSIONS_MAX = 1_000  # of a cluster
+PATH_BYTES_MAX = 4096
+_RECEIVER = re.compile(r"(?:[a-z+]{3,8}:/)?/[!-~]+")
+_RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl/syslog.pem"
+
+
+def plan_allow(
+    store: Store, request: control.AllowRequest, actor: str, now_unix_ms: int, tenant: str = ""
+) -> tuple[Permission, TransactionBuilder]:
+    """The permission as it is stored; one that is there already stays as it was. `tenant`: the one that the call
+    names. Raises Refused."""
+    wanted = _settled(store, request.permission, request.node, tenant)
+    knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(store))
+    wanted.delegated = knowingly and not wanted.limit and not request.admins_only
+    cluster = _cluster(store)
+    same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
+    if same and not request.admins_only and same[0].read_only <= wanted.read_only:
+        return same[0], TransactionBuilder()
+    wanted.actor, wanted.since_unix_ms = actor, now_unix_ms
+    kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
+    if request.admins_only:  # takes back one that was delegated
+        kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
+    builder = with_permissions(store, [*kept, wanted])
+    return wanted, builder.needs(ACCESS_LEVEL) if tenant else builder
+
+
+def delegation_warnings(permission: Permission) -> list[str]:
+    if not permission.delegated:
+        return []
+    where = scope_text(permission.tenant, permission.app)
+    root = ", and so is root on the host" if permission.kind == PRIVILEGED else ""
+    return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
+
+
+def with_permissions(store: Store, permissions: list[Permission]) -> TransactionBuilder:
+    """Replaces the cluster's. Raises Refused (EXHAUSTED)."""
+    if len(permissions) > PERMISSIONS_MAX:
+        raise Refused(
+            f"the cluster has {PERMISSIONS_MAX} permissions, the maximum: `fairway allow ls` lists them, "
+            "`fairway allow rm` takes them back",
+            Kind.EXHAUSTED,
+        )
+    after = deepcopy(_cluster(store))
+    del after.permissions[:]
+    after.permissions.extend(permissions)
+    return TransactionBuilder().needs(COMPOSE_LEVEL).update(after)
+
+
+def plan_disallow(
+    store: Store, request: control.DisallowRequest, tenant: str = ""
+) -> tuple[control.DisallowReply, TransactionBuilder]:
+    """What is taken back. Tasks that run go on. Raises Refused (NOT_FOUND) where nothing is like it."""
+    wanted = _settled(store, request.permission, request.node, tenant)
+    cluster = _cluster(store)
+    isolated = isolated_tenants(store)
+    leaving = [each for each in cluster.permissions if _is_meant(each, wanted, isolated)]
+    if not leaving:
+        what = " ".join(filter(None, [WORDS[wanted.kind], wanted.value]))
+        raise Refused(
+            f"there is no permission for {what} with these options; `fairway allow ls` lists permissions",
+            Kind.NOT_FOUND,
+        )
+    names = _names(store)
+    removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
+    kept = [each for each in cluster.permissions if each not in leaving]
+    return control.DisallowReply(removed=removed), with_permissions(store, kept)
+
+
+def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:
+    """The cluster without what was allowed on a host that is removed."""
+    after = deepcopy(cluster)
+    del after.permissions[:]
+    after.permissions.extend(each for each in cluster.permissions if each.node_id != node_id)
+    return after
+
+
+def permission_views(store: Store) -> list[PermissionView]:
+    """All there are, and after them what hosts allow by their own configuration."""
+    names = _names(store)
+    found = [
+        PermissionView(permission=each, node=names.get(each.node_id, each.node_id))
+        for each in _cluster(store).permissions
+    ]
+    found.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
+    for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
+        for permission in _configured(node.description.permissions):
+            permission.node_id = node.meta.id
+            found.append(PermissionView(permission=permission, node=node.meta.name, configured=True))
+    return found
+
+
+def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
+    yield from (Permission(kind=MOUNT, value=path) for path in own.mounts)
+    yield from (Permission(kind=DEVICE, value=path) for path in own.devices)
+    if own.host_network:
+        yield Permission(kind=HOST_NETWORK)
+
+
+def _settled(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
+    """As it may be stored."""
+    if asked.kind not in WORDS:
+        raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
+    found = Permission(kind=asked.kind, read_only=asked.read_only and asked.kind == MOUNT, limit=asked.limit)
+    if asked.limit and asked.kind not in (*LIMITED, ADDRESS):
+        raise Refused(f"{WORDS[asked.kind]} always needs a permission, so it needs no limit")
+    if asked.kind in WITH_VALUE and not asked.limit:
+        found.value = _value(asked)
+    if node and asked.kind == ADDRESS:
+        raise Refused("a floating address moves between hosts: leave out --node")
+    if asked.kind == EXPORT:
+        require_level(store, SITES_LEVEL, "exports")
+        if node:
+            raise Refused("a service is exported from all hosts or none: leave out --node")
+    if node:
+        found.node_id = find_node(store, node).meta.id
+    if asked.service and not asked.app:
+        raise Refused("a service is named without its app: write APP/SERVICE")
+    for name in filter(None, (asked.app, asked.service, asked.tenant)):
+        if problem := app_name_problem(name):
+            raise Refused(f"{name!r} names no app or service: {problem}")
+    found.app, found.service = asked.app, asked.service
+    if tenant:
+        found.tenant = find_tenant(store, tenant).meta.name
+    elif asked.app:
+        found.tenant = asked.tenant or DEFAULT_TENANT
+    if asked.kind == ADDRESS and isolated_tenant(store, found.tenant) is not None and not asked.limit:
+        raise Refused(f"an isolated tenant gets addresses with `fairway tenant update {found.tenant} --address CIDR`")
+    return found
+
+
+def _value(asked: Permission) -> str:
+    value = asked.value
+    if asked.kind == CAPABILITY:
+        try:
+            return normalise(value).removeprefix("CAP_") or ALL_CAPABILITIES
+        except InvalidRequest as error:
+            raise Refused(str(error)) from None
+    if asked.kind == ADDRESS:
+        with contextlib.suppress(ValueError):
+            return str(parse_network(value))
+        raise Refused(f"{value[:200]!r} must be an address or a range of addresses, like 192.0.2.10 or 192.0.2.8/29")
+    if asked.kind == LOG_RECEIVER:
+        if not _RECEIVER.fullmatch(value) or len(value.encode()) > PATH_BYTES_MAX:
+            raise Refused(f"{value[:200]!r} must be a socket, port or file of a host: {_RECEIVER_EXAMPLES}")
+        return value
+    if not _is_path(value) or len(value.encode()) > PATH_BYTES_MAX or not value.isprintable():
+        raise Refused(f"{value[:200]!r} must be an absolute path on the host, like /srv/media")
+    cleaned = clean_path(value)
+    if asked.kind == DEVICE and not f"{cleaned}/".startswith("/dev/"):
+        raise Refused(f"{cleaned} is not a device: devices are below /dev")
+    return cleaned
+
+
+def _is_path(value: str) -> bool:
+    """Also nfs://192.0.2.1/export."""
+    return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
+
+
+def _is_meant(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
+    """What `wanted` leaves open stands for all, but for isolated tenants."""
+    return (
+        (permission.kind, permission.value, permission.limit) == (wanted.kind, wanted.value, wanted.limit)
+        and wanted.node_id in ("", permission.node_id)
+        and (permission.tenant == wanted.tenant if wanted.tenant else permission.tenant not in isolated)
+        and wanted.app in ("", permission.app)
+        and wanted.service in ("", permission.service)
+    )
+
+
+def _identity(each: Permission) -> tuple[object, ...]:
+    return (each.kind, each.value, each.limit, each.node_id, each.tenant, each.app, each.service, each.delegated)
+
+
+def _cluster(store: Store) -> objects.Cluster:
+    return next(iter(store.table(objects.Cluster)))
+
+
+def _names(store: Store) -> dict[str, str]:
+    return {node.meta.id: node.meta.name for node in store.table(objects.Node)}

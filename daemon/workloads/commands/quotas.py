@@ -1,0 +1,112 @@
+"""Operators' changes of tenants' quotas, what is used of them, and what a deploy says of them beforehand. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.disk_use import check_written_quota
+from daemon.state.lookup import find_tenant
+from daemon.state.quota import Use, amount_text, amount_words, quota_of, use_by
+from daemon.state.services import is_job, slots_of
+from daemon.state.usage import Holdings, usage_of
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL, WORKLOADS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT, app_name_problem
+from spec.problems import At, Findings
+from spec.tenants import QUOTA, needs_isolation_level
+
+FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
+
+
+def plan_set_quota(
+    store: Store, request: control.SetQuotaRequest, new_id: Callable[[], str]
+) -> tuple[control.QuotaView, TransactionBuilder]:
+    """The quota as it will be, and what is used now. What is in use already stays, however low the quota is set.
+
+    Raises Refused (INVALID)."""
+    problem = app_name_problem(request.tenant)
+    if problem:
+        raise Refused(f"{request.tenant!r} cannot be the name of a tenant: {problem}")
+    findings = Findings()
+    QUOTA.check(request.quota, At(findings))
+    if findings.problems:
+        raise Refused("; ".join(f"quota of {request.tenant}: {each}" for each in findings.problems))
+    for name in request.unbound:
+        if name not in FIELDS:
+            raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
+    newer = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
+    builder = TransactionBuilder().needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
+    if needs_isolation_level(request.quota):
+        builder.needs(ISOLATION_LEVEL)
+    before = store.table(objects.Tenant).unique("name", request.tenant)
+    after = objects.Tenant()
+    if before is not None:
+        after.CopyFrom(before)
+    else:
+        after.meta.CopyFrom(objects.Meta(id=new_id(), name=request.tenant, tenant=request.tenant, format=1))
+    after.quota.SetInParent()
+    after.quota.MergeFrom(request.quota)
+    for name in request.unbound:
+        after.quota.ClearField(name)  # type: ignore[arg-type]
+    check_written_quota(after)
+    if before is None:
+        builder.create(after)
+    elif after != before:
+        builder.update(after)
+    return _view(Holdings(store, request.tenant), after), builder
+
+
+def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, TransactionBuilder]:
+    """The quota as it was. Raises Refused (NOT_FOUND)."""
+    before = find_tenant(store, name)
+    if not before.HasField("quota"):
+        raise Refused(f"tenant {name} has no quota", Kind.NOT_FOUND)
+    after = objects.Tenant()
+    after.CopyFrom(before)
+    after.ClearField("quota")
+    return _view(Holdings(store, name), before), TransactionBuilder().update(after)
+
+
+def quota_views(store: Store, name: str) -> list[control.QuotaView]:
+    """Of one tenant, or of all by name. Raises Refused (NOT_FOUND)."""
+    tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
+    held = Holdings(store, name)
+    return [_view(held, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
+
+
+def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
+    """Where the tenant's apps, with this one as it is deployed, ask for more than its quota allows."""
+    tenant = app.tenant or DEFAULT_TENANT
+    quota = quota_of(store, tenant)
+    if not quota.ListFields():
+        return
+    asked = Use()
+    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    for service in store.table(objects.Service):
+        if service.meta.tenant == tenant and service.app != app.name and not service.removing:
+            asked = asked.plus(_demand(service.spec, nodes))
+    for spec in app.services.values():
+        asked = asked.plus(_demand(spec, nodes))
+    for field, allowed in quota.ListFields():
+        if (amount := getattr(asked, field.name, 0)) > allowed:
+            yield (
+                f"the apps of tenant {tenant} ask for {amount_words(field.name, amount)} with this one, and its quota "
+                f"allows {amount_text(field.name, allowed)}: some tasks will be pending"
+            )
+
+
+def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
+    """Of a service with all its tasks; of a job, those of one run at once."""
+    count = len(slots_of(objects.Service(spec=spec), nodes))
+    if is_job(spec) and spec.job.parallelism:
+        count = min(count, spec.job.parallelism)
+    return Use._make(count * amount for amount in use_by(spec.resources))
+
+
+def _view(held: Holdings, tenant: objects.Tenant) -> control.QuotaView:
+    quota = tenant.quota if tenant.HasField("quota") else None
+    return control.QuotaView(tenant=tenant.meta.name, quota=quota, used=usage_of(held.of(tenant.meta.name)))

@@ -1,0 +1,139 @@
+"""An operator's restart: of a service by its rollout, as an update would go, or of one slot at once. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from copy import deepcopy
+
+from daemon.leader.orchestration.services.revisions import start_rollout
+from daemon.node.errors import Kind, Refused
+from daemon.state.dependencies import waits_for
+from daemon.state.lookup import find_service, find_services, find_tasks
+from daemon.state.services import is_job
+from daemon.state.task_steps import tell_to_stop
+from daemon.state.tasks import assigned, wanted
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import WORKLOADS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+RESTARTED = "restarted by an operator"
+
+
+def plan_restart(store: Store, target: str, now_unix_ms: int) -> tuple[control.RestartReply, TransactionBuilder]:
+    """What to tell, with the service as it will be, and the transaction. Raises Refused."""
+    try:
+        find_services(store, target)
+    except Refused:
+        return _restart_task(store, target)
+    return _restart_service(store, find_service(store, target), now_unix_ms)
+
+
+def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:
+    """The spec of a file, which knows of no restart, for a service that may have had one: nothing is replaced by it."""
+    if not before.restarted:
+        return spec
+    carried = deepcopy(spec)
+    carried.restarted = before.restarted
+    return carried
+
+
+def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
+    """The names, those of services that others are restarted with before these; else sorted. There are no circles."""
+    found: dict[str, None] = {}
+
+    def add(name: str) -> None:
+        for dependency in specs[name].depends_on:
+            if dependency.restart and dependency.service in specs and dependency.service not in found:
+                add(dependency.service)
+        found.setdefault(name)
+
+    for name in sorted(specs):
+        add(name)
+    return list(found)
+
+
+def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
+    """Which of the services whose tasks are replaced has this one's replaced too; empty: none."""
+    return next((each.service for each in spec.depends_on if each.restart and each.service in replaced), "")
+
+
+def _restart_service(
+    store: Store, service: objects.Service, now_unix_ms: int
+) -> tuple[control.RestartReply, TransactionBuilder]:
+    name = _checked_name(service)
+    if reason := _update_waits(store, service):
+        raise Refused(
+            f"a restart would start the new version of {name}, which {reason}. Deploy again when that is fixed, or "
+            f"give up the new version first: `fairway service rollback {name}`",
+            Kind.NOT_POSSIBLE,
+        )
+    builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
+    after = _restarted(store, service, RESTARTED, now_unix_ms)
+    builder.update(after)
+    of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    others = {each.meta.name: each for each in of_app if not each.removing and not is_job(each.spec)}
+    replaced = {service.meta.name: None}
+    for each in dependencies_first({other: others[other].spec for other in others}):
+        if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
+            builder.update(_restarted(store, others[each], f"{RESTARTED}, with {of}", now_unix_ms, len(others)))
+            replaced[each] = None
+    with_it = "".join(f", and those of {each}" for each in list(replaced)[1:])
+    return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}"), builder
+
+
+def _update_waits(store: Store, service: objects.Service) -> str | None:
+    """What a deployed version waits for before it may begin, in words. A restart must not let it past that."""
+    rollout = service.rollout
+    if rollout.generation != service.generation or rollout.released or rollout.back_to:
+        return None
+    return waits_for(
+        service,
+        lambda name: store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name)),
+        lambda service_id: list(store.table(objects.Task).by("service", service_id)),
+    )
+
+
+def _restarted(
+    store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
+) -> objects.Service:
+    after = deepcopy(service)
+    # The number makes the version another one, so none of the tasks that run can be taken over into it.
+    after.spec.restarted = service.generation + 1
+    start_rollout(service, after, [why], now_unix_ms, together=together)
+    after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
+    return after
+
+
+def _restart_task(store: Store, target: str) -> tuple[control.RestartReply, TransactionBuilder]:
+    """The task is told to stop, and so its slot is without a task: the orchestrator makes another, whatever the restart
+    policy says of tasks that end by themselves."""
+    found = [task for task in find_tasks(store, target) if wanted(task) and assigned(task)]
+    if not found:
+        raise Refused(f"no task {target!r} is wanted on a host; `fairway ps -a` says how it is", Kind.NOT_POSSIBLE)
+    if len({(task.service_id, task.slot) for task in found}) > 1:
+        names = ", ".join(sorted({f"{task.app}/{task.meta.name}" for task in found}))
+        raise Refused(f"{target!r} is the name of several tasks ({names}); write APP/TASK")
+    service = store.get(objects.Service, found[0].service_id)
+    if service is None:
+        raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
+    _checked_name(service)
+    builder = TransactionBuilder()
+    for task in found:  # two of them while one replaces the other
+        edited = deepcopy(task)
+        tell_to_stop(edited, RESTARTED)
+        edited.ClearField("absence")  # a lost task is not to be resumed
+        builder.update(edited)
+    name = f"{found[-1].app}/{found[-1].meta.name}"
+    message = f"{name}: it is replaced"
+    return control.RestartReply(service=service, message=message, task_name=found[-1].meta.name), builder
+
+
+def _checked_name(service: objects.Service) -> str:
+    name = f"{service.app}/{service.meta.name}"
+    if service.removing:
+        raise Refused(f"{name} is being removed; deploy its app again to have it back", Kind.NOT_POSSIBLE)
+    if is_job(service.spec):
+        raise Refused(f"{name} is a job; to run it, use `fairway trigger {name}`", Kind.NOT_POSSIBLE)
+    return name

@@ -1,0 +1,246 @@
+"""Operators' changes of secrets and configs, and which versions a deployed app gets. Pure: what is secret comes here
+sealed already (daemon/node/identity/file_sealing.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, field
+
+from daemon.leader.orchestration.services.revisions import start_rollout
+from daemon.leader.orchestration.services.secrets import newest_of, versions_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
+from daemon.state.files import kind_word
+from daemon.state.services import is_job
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import gone
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import WORKLOADS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import nameable
+from spec.app import DEFAULT_TENANT
+from spec.files import content_problem, file_name_problem
+from spec.http.files import all_files
+
+DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
+FILES_MAX = 5_000  # versions of one tenant
+
+
+def check_file(kind: int, name: str, content: bytes) -> None:
+    """Raises Refused; never says what is in it."""
+    word = kind_word(kind)
+    if kind not in (objects.FILE_KIND_SECRET, objects.FILE_KIND_CONFIG):
+        raise Refused("the request names neither a secret nor a config")
+    if problem := file_name_problem(name) or content_problem(content):
+        raise Refused(f"{word} {name}: {problem}")
+
+
+@dataclass
+class AppFiles:
+    """Settles which version each file of an app's services is, and makes the versions that are new."""
+
+    store: Store
+    tenant: str
+    app: str
+    prepared: Sequence[objects.TaskFile]
+    builder: TransactionBuilder
+    new_id: Callable[[], str]
+    _versions: dict[tuple[int, str], objects.TaskFile] = field(default_factory=dict)
+    _new_bytes: int = 0
+
+    def settle(self, spec: objects.ServiceSpec) -> None:
+        """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for what is not in the cluster, CONFLICT
+        for a name that is somebody else's."""
+        if all_files(spec):
+            self.builder.needs(WORKLOADS_LEVEL)
+        for mount in all_files(spec):
+            version = self._version(mount)
+            mount.file_id, mount.version = version.meta.id, version.version
+
+    def _version(self, mount: objects.FileMount) -> objects.TaskFile:
+        key = (mount.kind, mount.name)
+        known = self._versions.get(key)
+        if known is None:
+            own = next((one for one in self.prepared if (one.kind, one.meta.name) == key), None)
+            known = self._versions[key] = self._external(mount) if own is None else self._own(own)
+        return known
+
+    def _external(self, mount: objects.FileMount) -> objects.TaskFile:
+        newest = newest_of(self.store, self.tenant, mount.kind, mount.name)
+        if newest is None:
+            word = kind_word(mount.kind)
+            raise Refused(
+                f"there is no {word} {mount.name} in the cluster: `fairway {word} create {mount.name} FILE` makes it",
+                Kind.NOT_FOUND,
+            )
+        self.builder.check(newest)
+        return newest
+
+    def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
+        word, name = kind_word(prepared.kind), prepared.meta.name
+        newest = newest_of(self.store, self.tenant, prepared.kind, name)
+        if newest is not None and newest.app != self.app:
+            whose = f"of app {newest.app}" if newest.app else "an operator's"
+            raise Refused(
+                f"{word} {name} is {whose} already: give the app's own another name, or make it external: true",
+                Kind.CONFLICT,
+            )
+        if newest is not None and same_content(newest, prepared) and newest.meta.labels == prepared.meta.labels:
+            self.builder.check(newest)
+            return newest
+        self._new_bytes += prepared.size_bytes
+        if self._new_bytes > DEPLOY_BYTES_MAX:
+            raise Refused(
+                f"the app's secrets and configs are more than {DEPLOY_BYTES_MAX} bytes of new content at once: make "
+                f"some of them with `fairway {word} create` and say external: true"
+            )
+        return _created(self.store, self.builder, prepared, newest, self.new_id(), self.app)
+
+
+def plan_create_file(
+    store: Store,
+    prepared: objects.TaskFile,
+    request: control.CreateFileRequest,
+    now_unix_ms: int,
+    new_id: Callable[[], str],
+) -> tuple[control.CreateFileReply, TransactionBuilder]:
+    """A secret or config, or a new version of one, which the services that use it get by new tasks. Raises Refused."""
+    builder, reply = TransactionBuilder(), control.CreateFileReply()
+    tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
+    word = kind_word(kind)
+    newest = newest_of(store, tenant, kind, name)
+    if not request.new_version and newest is not None:
+        change = "; a new version of it: `fairway secret rotate`" if kind == objects.FILE_KIND_SECRET else ""
+        raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
+    if request.new_version and newest is None:
+        raise Refused(f"there is no {word} {name}; `fairway {word} create` makes it", Kind.NOT_FOUND)
+    if newest is not None and newest.app:
+        raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
+    if store.table(objects.Tenant).unique("name", tenant) is None:
+        if tenant != DEFAULT_TENANT:
+            raise Refused(f"there is no tenant {tenant}", Kind.NOT_FOUND)
+        builder.create(objects.Tenant(meta=objects.Meta(id=new_id(), name=tenant, format=1)))
+    if newest is not None and not prepared.meta.labels:
+        prepared.meta.labels.update(newest.meta.labels)
+    made = _created(store, builder, prepared, newest, new_id(), "")
+    reply.file.CopyFrom(shown(made))
+    if newest is not None and not request.keep_services:
+        reply.services.extend(_move_services(store, builder, made, newest.version, now_unix_ms))
+    return reply, builder
+
+
+def _created(
+    store: Store,
+    builder: TransactionBuilder,
+    prepared: objects.TaskFile,
+    newest: objects.TaskFile | None,
+    new_id: str,
+    app: str,
+) -> objects.TaskFile:
+    tenant, table = prepared.meta.tenant, store.table(objects.TaskFile)
+    if sum(each.meta.tenant == tenant for each in table) >= FILES_MAX:
+        raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
+    made = deepcopy(prepared)
+    made.meta.id, made.app, made.fingerprint = new_id, app, prepared.fingerprint[:FINGERPRINT_BYTES]
+    made.version = newest.version + 1 if newest is not None else 1
+    builder.create(made)
+    return made
+
+
+def _move_services(
+    store: Store, builder: TransactionBuilder, file: objects.TaskFile, before: int, now_unix_ms: int
+) -> list[str]:
+    """Services that use a file go on to its new version; their names."""
+    reason = f"{kind_word(file.kind)} {file.meta.name}: version {before} -> {file.version}"
+    moved = []
+    users = [
+        service
+        for service in store.table(objects.Service)
+        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file)
+    ]
+    for service in users:
+        after = deepcopy(service)
+        for mount in _mounts(after.spec, file):
+            mount.file_id, mount.version = file.meta.id, file.version
+        new_tasks = after.spec.container != service.spec.container  # else only its routes use it
+        if new_tasks and is_job(after.spec):
+            after.generation += 1
+        elif new_tasks:
+            start_rollout(service, after, [reason], now_unix_ms, together=len(users))
+        builder.update(after)
+        if new_tasks:
+            moved.append(f"{service.app}/{service.meta.name}")
+    return sorted(moved)
+
+
+def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.FileMount]:
+    return [mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name)]
+
+
+def plan_remove_file(
+    store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str
+) -> tuple[objects.TaskFile, TransactionBuilder]:
+    """All versions of it. Raises Refused while a service or a task uses one."""
+    builder = TransactionBuilder()
+    versions = versions_of(nameable(store), tenant, kind, name)
+    word = kind_word(kind)
+    if not versions:
+        raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
+    if versions[-1].app:
+        raise Refused(_in_file(versions[-1]), Kind.NOT_POSSIBLE)
+    users = sorted({user for file in versions for user in users_of(store, file)})
+    if users:
+        raise Refused(f"{word} {name} is in use by {', '.join(users)}; deploy without it first", Kind.NOT_POSSIBLE)
+    ids = {file.meta.id for file in versions}
+    for task in store.table(objects.Task):
+        if not gone(task) and ids & {mount.file_id for mount in spec_of(task).container.files}:
+            raise Refused(
+                f"{word} {name} is in use by task {task.app}/{task.meta.name}, which has not ended yet; try again",
+                Kind.NOT_POSSIBLE,
+            )
+    for file in versions:
+        builder.delete(file)
+    return shown(versions[-1]), builder
+
+
+def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[control.FileView]:
+    """All versions of one, newest first; without a name the newest of each, by tenant and name. Raises Refused."""
+    if name:
+        found = versions_of(store, tenant, kind, name)[::-1]
+        if not found:
+            raise Refused(
+                f"there is no {kind_word(kind)} {name}; `fairway {kind_word(kind)} ls` lists them", Kind.NOT_FOUND
+            )
+    else:
+        newest: dict[tuple[str, str], objects.TaskFile] = {}
+        for file in store.table(objects.TaskFile):
+            key = (file.meta.tenant, file.meta.name)
+            if file.kind == kind and (key not in newest or newest[key].version < file.version):
+                newest[key] = file
+        found = [newest[key] for key in sorted(newest)]
+    return [control.FileView(file=shown(file, content=bool(name)), services=users_of(store, file)) for file in found]
+
+
+def users_of(store: Store, file: objects.TaskFile) -> list[str]:
+    """APP/SERVICE of the services whose tasks get this version."""
+    return sorted(
+        f"{service.app}/{service.meta.name}"
+        for service in store.table(objects.Service)
+        if any(mount.file_id == file.meta.id for mount in all_files(service.spec))
+    )
+
+
+def shown(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
+    """As operators may see it: a config with its content where that is asked for, a secret never with its own."""
+    copy = deepcopy(file)
+    for name in ("sealed", "fingerprint") if content else ("sealed", "fingerprint", "content"):
+        copy.ClearField(name)
+    return copy
+
+
+def _in_file(file: objects.TaskFile) -> str:
+    word = kind_word(file.kind)
+    return f"{word} {file.meta.name} is in the Compose file of app {file.app}: change it there and deploy again"

@@ -1,0 +1,129 @@
+"""Scaling and removing what was deployed. Pure: each gives its answer and a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.claims import is_lost
+from daemon.state.lookup import find_app
+from daemon.state.services import Part, called, external_ids, follows_hosts, is_job
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import nameable
+from spec.placement import REPLICAS_MAX
+from spec.single_task import tasks_max
+
+
+def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[objects.Service, TransactionBuilder]:
+    """The service as it will be. Raises Refused."""
+    builder = TransactionBuilder()
+    if service.removing:
+        raise Refused(
+            f"service {service.app}/{service.meta.name} is being removed; deploy its app again to have it back",
+            Kind.NOT_POSSIBLE,
+        )
+    if follows_hosts(service.spec) or is_job(service.spec):
+        how = "its completions are" if is_job(service.spec) else "the number of its tasks is"
+        why = (
+            f"{how} determined by the hosts"
+            if follows_hosts(service.spec)
+            else f"{how} set in the Compose file: change it there and deploy"
+        )
+        raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
+    if service.spec.HasField("autoscale"):
+        low, high = service.spec.autoscale.replicas_min, service.spec.autoscale.replicas_max
+        raise Refused(
+            f"service {service.app}/{service.meta.name} cannot be scaled by hand: the number of its tasks follows "
+            f"their load, from {low} to {high}; change the bounds of x-fairway.autoscale in its file, or take it out, "
+            "and deploy that",
+            Kind.NOT_POSSIBLE,
+        )
+    if service.spec.zones.counts and replicas != service.spec.replicas:
+        raise Refused(
+            f"service {service.app}/{service.meta.name} cannot be scaled by one number: change "
+            "x-fairway.replicas_per_zone in its file, and deploy that",
+            Kind.NOT_POSSIBLE,
+        )
+    if replicas > REPLICAS_MAX:
+        raise Refused(f"{replicas} replicas are too many; the maximum is {REPLICAS_MAX}")
+    after = deepcopy(service)
+    after.spec.replicas = replicas
+    if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):
+        raise Refused(
+            f"service {service.app}/{service.meta.name} cannot be scaled: it has a container_name or an address that "
+            "can belong to one task only",
+            Kind.NOT_POSSIBLE,
+        )
+    if after != service:
+        builder.update(after)
+    return after, builder
+
+
+def plan_remove_service(store: Store, service: objects.Service) -> TransactionBuilder:
+    """Nothing where it is being removed already."""
+    builder = TransactionBuilder()
+    if not service.removing:
+        builder.update(mark_removing(service))
+    return builder
+
+
+def plan_remove_app(
+    store: Store, request: control.RemoveAppRequest, now_unix_ms: int
+) -> tuple[list[str], TransactionBuilder]:
+    """Names of the services that are being removed. Volumes keep their data unless that is asked for; then
+    they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or NOT_POSSIBLE where
+    other apps use its networks or volumes."""
+    app = _app_or_its_volumes(store, request)
+    key = (app.meta.tenant, app.meta.name)
+    builder = TransactionBuilder()
+    check_removable(store, app, store.table(objects.Network).by("app", key))
+    if request.volumes:
+        check_removable(store, app, store.table(objects.Volume).by("app", key))
+    names = []
+    for service in sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name):
+        names.append(service.meta.name)
+        if not service.removing:
+            builder.update(mark_removing(service))
+    if request.volumes:
+        for volume in store.table(objects.Volume).by("app", key):
+            if not volume.removing and not is_lost(volume):
+                marked = deepcopy(volume)
+                marked.removing = True
+                builder.update(marked)
+    return names, builder
+
+
+def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
+    """The volumes of an app outlive it, and can still be removed under its name."""
+    if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
+        for volume in nameable(store).table(objects.Volume):
+            if volume.app == request.app:
+                return objects.App(meta=objects.Meta(name=volume.app, tenant=volume.meta.tenant))
+    return find_app(store, request.app)
+
+
+def mark_removing(service: objects.Service) -> objects.Service:
+    """The service as it is while its tasks are being stopped."""
+    after = deepcopy(service)
+    after.removing = True
+    return after
+
+
+def check_removable(store: Store, app: objects.App, parts: Iterable[Part]) -> None:
+    """What other apps use stays, and so does its app. Raises Refused (NOT_POSSIBLE)."""
+    users: dict[str, str] | None = None
+    for part in parts:
+        if users is None:
+            users = external_ids(store)
+        user = users.get(part.meta.id, "")
+        if user and not user.startswith(f"{app.meta.name}/"):
+            what = "network" if isinstance(part, objects.Network) else "volume"
+            raise Refused(
+                f"app {app.meta.name} cannot be removed: service {user} uses its {what} {called(part)}; remove that "
+                "app or service first, or take the external network or volume out of its file",
+                Kind.NOT_POSSIBLE,
+            )

@@ -1,0 +1,108 @@
+"""Which volume is to be filled, and on which host. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.node.errors import Kind, Refused
+from daemon.state import lookup
+from daemon.state.backups import policy_of
+from daemon.state.claims import needs_claim, storage_of
+from daemon.state.draft import Draft
+from daemon.state.quota import check_volumes
+from daemon.state.storage_changes import require
+from daemon.state.tenants import host_refusal
+from daemon.state.volumes import bind, check_found, check_unused
+from proto import objects_pb2 as objects
+from proto.volume_data_pb2 import VolumeTarget
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import nameable
+from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
+from spec.volumes.storage import Can, full_name
+
+
+def plan_import(
+    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str = DEFAULT_TENANT
+) -> tuple[objects.Volume, TransactionBuilder]:
+    """The volume as it will be, bound to its host; made where the app has none of this name yet.
+
+    Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
+    builder, draft = TransactionBuilder(), Draft(store, now_unix_ms, new_id)
+    before, volume = volume_to_fill(store, target, now_unix_ms, new_id, tenant)
+    name = f"volume {target.app}/{target.volume}"
+    require(draft, volume, Can.FILES, "be imported into")
+    check_found(volume)
+    check_unused(volume, store.table(objects.Task))
+    wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
+    if volume.node_id and wanted not in ("", volume.node_id):
+        held = store.get(objects.Node, volume.node_id)
+        raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
+    if not volume.node_id:
+        bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
+    if before is None:
+        builder.create(volume)
+    elif volume != before:
+        builder.update(volume)
+    return volume, builder
+
+
+def plan_imported(store: Store, volume_id: str) -> TransactionBuilder:
+    """A volume that has waited for a restore has its data now."""
+    draft, volume = Draft(store, 0, str), store.get(objects.Volume, volume_id)
+    if volume is not None and (volume.backup_status.awaited or volume.backup_status.loading):
+        status = draft.edit(volume).backup_status
+        status.awaited = status.loading = False
+    return draft.builder()
+
+
+def volume_to_fill(
+    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str
+) -> tuple[objects.Volume | None, objects.Volume]:
+    """The stored volume, if there is one, and a copy of it or a new one. Raises Refused."""
+    app = next((app for app in store.table(objects.App) if app.meta.name == target.app), None)
+    tenant = app.meta.tenant if app is not None else tenant
+    before = store.table(objects.Volume).unique("name", (tenant, target.app, target.volume))
+    volume = objects.Volume()
+    if before is None:
+        if not target.app:
+            raise Refused(f"there is no volume {target.volume!r}; create it, or name APP/VOLUME", Kind.NOT_FOUND)
+        if problem := app_name_problem(target.app):
+            raise Refused(f"{target.app!r} cannot be the name of an app: {problem}")
+        if problem := part_name_problem(target.volume):
+            raise Refused(f"volume {problem}")
+        check_volumes(store, tenant, 1)
+        meta = objects.Meta(id=new_id(), name=target.volume, tenant=tenant, created_unix_ms=now_unix_ms, format=1)
+        stem, _, slot = target.volume.rpartition(".")
+        template = store.table(objects.Volume).unique("name", (tenant, target.app, stem)) if slot.isdecimal() else None
+        volume = objects.Volume(
+            meta=meta, app=target.app, storage=storage_of(template or volume), backup=policy_of(template or volume)
+        )
+    elif before.meta.id not in nameable(store).table(objects.Volume):
+        raise Refused(f"there is no volume {full_name(before)!r}", Kind.NOT_FOUND)
+    else:
+        volume.CopyFrom(before)
+    name = f"volume {target.app}/{target.volume}"
+    if volume.removing:
+        raise Refused(f"{name} is being removed; try again when it is gone", Kind.NOT_POSSIBLE)
+    if volume.driver_options:
+        raise Refused(f"{name} is mounted from elsewhere by its driver_opts; put the data there", Kind.NOT_POSSIBLE)
+    return before, volume
+
+
+def host_for(draft: Draft, volume: objects.Volume) -> str:
+    """Where the app's other volumes are, since one service may need all of them; else where the fewest are."""
+    store = draft.store
+    ready = {
+        node.meta.id: node
+        for node in store.table(objects.Node)
+        if node.state == objects.NODE_STATE_READY
+        and node.availability == objects.AVAILABILITY_ACTIVE
+        and not host_refusal(node, volume.meta.tenant)
+    }
+    if not ready:
+        raise Refused("no host takes new volumes now; `fairway node ls` shows them", Kind.NOT_POSSIBLE)
+    near = {each.node_id for each in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
+    counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
+    full = {each for each, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
+    return min(ready, key=lambda each: (each in full, each not in near, counts[each], ready[each].meta.name))

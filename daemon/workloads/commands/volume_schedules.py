@@ -1,0 +1,78 @@
+"""Changes the backup schedule of a volume, for a command or a deploy. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.backup_retention import KNOWN_MAX, backups_words, expired
+from daemon.state.backups import find_target, loses_backups
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.tenants import tenant_of
+from daemon.state.volumes import key_in_file
+from proto.backup_policy_pb2 import BackupPolicy
+from proto.objects_pb2 import Service, Volume
+from raft.features import RECOVERY_LEVEL
+from spec.problems import At, Findings
+from spec.volumes.backups import check_policy, retention_words
+from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots
+
+
+def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
+    require_level(draft.store, RECOVERY_LEVEL, "schedules of volumes outside Compose files")
+    if Can.FILES not in capabilities(volume.storage):
+        raise Refused(f"volume {full_name(volume)} holds no files, and cannot be backed up", Kind.NOT_POSSIBLE)
+    if not policy.target:
+        raise Refused(f"volume {full_name(volume)} has no backup target yet; name one with --to")
+    check_policy(policy, at := At(Findings()))
+    if at.findings.problems:
+        raise Refused("; ".join(map(str, at.findings.problems)))
+    find_target(draft.store, policy.target, tenant_of(volume))
+
+
+def change_schedule(draft: Draft, named: Volume, asked: BackupPolicy | None, force: bool) -> None:
+    """`named`: as it is stored. What `asked` leaves out stays as it is; None ends the backups."""
+    app = (named.meta.tenant, named.app)
+    if key := key_in_file(named, draft.store.table(Service).by("app", app)):
+        raise Refused(
+            f"the next deploy of {named.app} would undo that; set x-fairway.backup of volume {key} in its Compose file",
+            Kind.NOT_POSSIBLE,
+        )
+    for before in volume_and_slots(named, draft.store.table(Volume).by("app", app)):
+        policy = None
+        if asked is not None:
+            policy = deepcopy(before.backup)
+            if asked.HasField("keep"):
+                policy.ClearField("keep")
+            policy.MergeFrom(asked)
+            check_schedule(draft, before, policy)
+        if (loss := set_policy(draft, before, policy)) and not force:
+            raise Refused(f"{loss}; to go on, add --yes", Kind.NOT_POSSIBLE)
+
+
+def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str:
+    """Of one stored volume. Returns which backups that removes, in words; empty where it can remove none."""
+    volume = draft.edit(before)
+    volume.ClearField("backup")
+    if policy is not None:
+        volume.backup.CopyFrom(policy)
+    status = volume.backup_status
+    status.due_unix_ms = 0
+    if policy is None or not policy.cron:
+        status.failure, status.failures, status.owed_since_unix_ms = "", 0, 0
+    if policy is None or not loses_backups(before, volume):
+        return ""
+    status.retention_due = True
+    return _loss_words(before, policy, draft.now_unix_ms)
+
+
+def _loss_words(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
+    known, was = before.backup_status.known, retention_words(before.backup.keep) or "all"
+    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {retention_words(policy.keep)})"
+    if before.backup.cron != policy.cron:
+        change += " and has another schedule"
+    going = expired(known, policy, now_unix_ms)
+    if not 0 < len(known) < KNOWN_MAX:
+        return f"{change}: this removes those of `fairway volume backups {full_name(before)}` that it no longer covers"
+    return f"{change}: this removes {backups_words(going) or 'none yet'}"

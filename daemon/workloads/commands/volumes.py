@@ -1,0 +1,317 @@
+"""What operators ask of a volume. Pure. Its host does the work, and the volume shows the result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from daemon.leader.orchestration.placement.volume_search import explain_search, stop_users, take_found
+from daemon.leader.orchestration.placement.volumes import VolumePlacement, why_busy
+from daemon.node.errors import Kind, Refused
+from daemon.state import claims, unused_data
+from daemon.state.backups import explain_backups
+from daemon.state.draft import Draft
+from daemon.state.lookup import find_node, find_volume
+from daemon.state.services import has_own_volumes, slots_of
+from daemon.state.storage_changes import grow, require
+from daemon.state.volume_group import Group, users_of
+from daemon.state.volumes import bind, check_found, check_unused, clones_of
+from daemon.state.voters import few_voters_warning, why_no_majority_without
+from daemon.workloads.commands.adoption import adopt
+from daemon.workloads.commands.conversion import convert
+from daemon.workloads.commands.standalone import new_volume
+from daemon.workloads.commands.volume_schedules import change_schedule
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
+from raft.features import DATA_LEVEL, STORAGE_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import part_name_problem
+from spec.volumes.storage import (
+    IMAGE,
+    SIZE_BYTES_MAX,
+    SNAPSHOTS_MAX,
+    Can,
+    capabilities,
+    fails_over,
+    full_name,
+    kind_words,
+    lag_ms,
+    snapshot_id,
+    state_words,
+)
+from spec.words import bytes_text, duration_text
+
+
+def plan_change(
+    store: Store, request: ChangeVolumeRequest, now_unix_ms: int, new_id: Callable[[], str]
+) -> tuple[TransactionBuilder, str]:
+    """Also the id of the volume that will show the result. Raises Refused."""
+    draft = Draft(store, now_unix_ms, new_id)
+    stored = find_volume(store, request.volume, exact=request.remove)
+    volume = draft.edit(stored)
+    if volume.removing and not request.remove:
+        raise _not_now(volume, "is being removed")
+    if volume.HasField("conversion") and not request.remove:
+        raise _not_now(volume, "is being converted")
+    volume.ClearField("failure")
+    level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
+    match request.WhichOneof("change"):
+        case "grow_bytes":
+            _check_single(draft, volume)
+            if request.grow_bytes > SIZE_BYTES_MAX:
+                raise Refused(f"a volume has at most {bytes_text(SIZE_BYTES_MAX)}")
+            grow(draft, volume, request.grow_bytes)
+        case "snapshot":
+            _snapshot(draft, volume, request.snapshot)
+        case "remove_snapshot":
+            _check_open(draft, volume)
+            _check_uncloned(store, volume)
+            find_snapshot(volume, request.remove_snapshot).discard = True
+        case "restore":
+            _restore(draft, volume, request.restore)
+        case "clone":
+            volume = _clone(draft, volume, request.clone, request.from_snapshot)
+        case "move":
+            _move(draft, volume, find_node(store, request.move), request.force)
+        case "remove" if request.remove:
+            _remove(draft, volume, request.force)
+        case "reset" if request.reset:
+            _reset(draft, volume)
+        case "convert":
+            convert(draft, volume, request.convert)
+        case "backup":
+            change_schedule(draft, stored, request.backup, request.force)
+        case "stop_backups" if request.stop_backups:
+            change_schedule(draft, stored, None, request.force)
+        case "adopt":
+            _check_single(draft, volume)
+            volume = adopt(draft, volume, find_node(store, request.adopt))
+        case _:
+            raise Refused("the request names no change")
+    return draft.builder().needs(level), volume.meta.id
+
+
+def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:
+    """The volume's host, and what to ask it. Raises Refused."""
+    volume = find_volume(store, request.volume)
+    require(Draft(store, 0, str), volume, Can.FILES, "be exported")
+    check_found(volume)
+    if not volume.node_id:
+        raise _not_now(volume, "has no data yet")
+    if not request.snapshot and not request.live:
+        has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+        other_way = "--snapshot or --live" if has_snapshots else "--live, which reads files while they change"
+        check_unused(volume, store.table(objects.Task), f", or use {other_way}")
+    snapshot = find_snapshot(volume, request.snapshot).id if request.snapshot else ""
+    return volume.node_id, ExportVolumeRequest(volume=volume.meta.id, snapshot=snapshot)
+
+
+def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
+    known = {each.name: each for each in volume.snapshots if each.handle and not each.discard}
+    if name not in known:
+        have = ", ".join(known) or "none"
+        raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {have}", Kind.NOT_FOUND)
+    return known[name]
+
+
+def _not_now(volume: Volume, words: str) -> Refused:
+    return Refused(f"volume {full_name(volume)} {words}", Kind.NOT_POSSIBLE)
+
+
+def _nodes(store: Store) -> dict[str, Node]:
+    return {node.meta.id: node for node in store.table(Node)}
+
+
+def is_template(draft: Draft, volume: Volume) -> bool:
+    own = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
+    return own and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()
+
+
+def _check_single(draft: Draft, volume: Volume) -> None:
+    if is_template(draft, volume):
+        raise _not_now(volume, f"stands for one volume per task; name one of them, such as {full_name(volume)}.1")
+
+
+def _check_open(draft: Draft, volume: Volume) -> Node:
+    _check_single(draft, volume)
+    require(draft, volume, Can.SNAPSHOT, "take snapshots")
+    check_found(volume)
+    node = draft.store.get(Node, volume.node_id)
+    if not volume.created:
+        raise _not_now(volume, "has no data yet")
+    if node is None or node.state != objects.NODE_STATE_READY:
+        raise _not_now(volume, "is on a host that does not answer")
+    if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
+        raise _not_now(volume, f"is not ready: {state_words(volume)}")
+    return node
+
+
+def _check_uncloned(store: Store, volume: Volume) -> None:
+    for clone in clones_of(store, volume):
+        raise _not_now(volume, f"is being cloned to {full_name(clone)}")
+
+
+def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
+    _check_open(draft, volume)
+    if problem := part_name_problem(name):
+        raise Refused(f"snapshot {problem}")
+    if any(each.name == name for each in volume.snapshots):
+        raise Refused(f"volume {full_name(volume)} has a snapshot {name} already", Kind.CONFLICT)
+    if len(volume.snapshots) >= SNAPSHOTS_MAX:
+        raise Refused(f"volume {full_name(volume)} has {SNAPSHOTS_MAX} snapshots; remove one first", Kind.EXHAUSTED)
+    volume.snapshots.add(id=snapshot_id(draft.new_id(), name), name=name, created_unix_ms=draft.now_unix_ms)
+
+
+def _restore(draft: Draft, volume: Volume, name: str) -> None:
+    _check_open(draft, volume)
+    if Can.ATTACH in capabilities(volume.storage):
+        raise _not_now(volume, "cannot be restored in place; clone the snapshot instead")
+    check_unused(volume, draft.store.table(objects.Task))
+    volume.restore.snapshot.CopyFrom(find_snapshot(volume, name))
+    volume.restore.id = draft.new_id()
+
+
+def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
+    node = _check_open(draft, volume)
+    clone = new_volume(draft, volume.meta.tenant, name)
+    clone.storage.CopyFrom(volume.storage)
+    clone.source.volume_id = volume.meta.id
+    clone.source.snapshot.CopyFrom(find_snapshot(volume, snapshot))
+    bind(draft, clone, node)
+    return clone
+
+
+def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
+    _check_single(draft, volume)
+    nodes, name = _nodes(draft.store), target.meta.name
+    if force and volume.claim.csi_node_ids:
+        claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
+        waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
+        if waits and volume.node_id == target.meta.id:
+            claims.grant(volume, target, volume.pool)  # its host reports anew, also if the problem stays the same
+    if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
+        take_found(draft, volume, target)
+        return
+    if not claims.whole_copies(volume) or not force:
+        check_found(volume)
+    if volume.node_id == target.meta.id:
+        Group(draft, volume, nodes).give_up_move("an operator has cancelled it")
+        volume.ClearField("failure")
+        return
+    if volume.node_id and volume.HasField("claim") and not volume.created and not volume.HasField("source"):
+        claims.unbind(volume, draft.new_id)
+    if not volume.node_id:
+        bind(draft, volume, target)
+        return
+    require(draft, volume, Can.MOVE, "be moved")
+    group = Group(draft, volume, nodes)
+    lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
+    lost = lost or volume.search.restored
+    if why := group.why_pinned(by_itself=lost) or ("" if lost else why_busy(draft, group)):
+        raise _not_now(volume, f"cannot move{' while its host fails' if lost else ''}: {why}")
+    if lost and not group.has_data(target.meta.id):
+        raise _not_now(volume, f"cannot move: its host fails, and {name} has no complete copy")
+    if why := VolumePlacement(draft, nodes).refusals(group, failover=False)[target.meta.id]:
+        raise _not_now(volume, f"cannot move: {name} {why}")
+    if not lost:
+        group.begin_move(target, drain=False)
+    elif any(claims.is_leased(each) and Can.ATTACH in capabilities(each.storage) for each in group.volumes):
+        raise _not_now(volume, "cannot move before its lease has run out: two hosts would damage its file system")
+    elif force:
+        group.fail_over(target)
+    else:
+        risk = ", and if that host still runs, both write until its lease runs out" if claims.is_leased(volume) else ""
+        words = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
+        raise _not_now(volume, f"cannot be handed over, because its host fails. {words}")
+
+
+def _reset(draft: Draft, volume: Volume) -> None:
+    """Lets a volume whose data are missing start empty. Nothing is deleted on any host."""
+    status = volume.backup_status
+    if status.run.HasField("restore"):
+        raise _not_now(
+            volume, f"is being restored; stop that first: fairway volume backup {full_name(volume)} --cancel"
+        )
+    if volume.HasField("search"):
+        give_up_data(draft, volume, f"volume {volume.meta.name} was reset")
+    elif not (status.awaited or status.loading):
+        raise _not_now(volume, "is not missing its data; to empty it, import an empty archive with --replace")
+    if volume.HasField("backup_status"):
+        status.awaited = status.loading = False
+        status.series = draft.new_id()  # or backups of the empty volume would push out those with the data
+
+
+def give_up_data(draft: Draft, volume: Volume, why: str) -> None:
+    """Ends the search for the data of a volume, which has no host afterwards."""
+    stop_users(draft, volume, why)
+    if volume.HasField("claim"):
+        claims.unbind(volume, draft.new_id)
+        volume.ClearField("copies")
+    volume.node_id, volume.problem, volume.unchanged = "", "", False
+    volume.ClearField("search")
+
+
+def _remove(draft: Draft, volume: Volume, force: bool) -> None:
+    slot, nodes = volume.meta.name.rpartition(".")[2], _nodes(draft.store)
+    for service, _ in users_of(draft, volume):
+        own = has_own_volumes(service.spec) and slot.isdecimal()
+        if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
+            raise _not_now(volume, f"is used by {service.app}/{service.meta.name}; remove that service first")
+    check_unused(volume, draft.store.table(objects.Task))
+    _check_uncloned(draft.store, volume)
+    if claims.is_lost(volume) and not force:
+        raise _not_now(volume, "holds changes that were lost in a failover; --force deletes them for good")
+    if volume.removing and force:  # its hosts cannot delete it: what they have stays there
+        draft.delete(volume)
+    volume.removing = True
+
+
+def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
+    """Where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
+    volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
+    names = {node_id: node.meta.name for node_id, node in nodes.items()}
+    yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
+    if is_template(draft, volume):
+        yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
+    yield from explain_backups(volume, now_unix_ms)
+    if volume.HasField("search"):
+        yield from explain_search(volume, nodes)
+    if found := unused_data.by_volume(store).get(volume.meta.id):
+        advice = unused_data.adoption_advice(full_name(volume), found)
+        yield f"Other data of it lie unused in {unused_data.places_text(found)}; {advice}."
+    if found := unused_data.set_aside(store).get(volume.meta.id):
+        yield f"Some {'; '.join(unused_data.set_aside_words(full_name(volume), found))}."
+    if not volume.node_id:
+        for node in sorted(nodes.values(), key=lambda node: node.meta.name):
+            refusal = draft.pools.refusal(node, [volume])
+            yield f"{node.meta.name} {refusal.verb_one if refusal else 'can take it'}."
+        return
+    group, claim = Group(draft, volume, nodes), volume.claim
+    down = "" if group.home and group.home.state == objects.NODE_STATE_READY else ", which does not answer"
+    yield f"It is on {names.get(volume.node_id, 'a removed host')}{down}."
+    if claim.lease_ms:
+        yield f"Its fencing number is {claim.number}, with a lease of {duration_text(claim.lease_ms)}."
+    yield f"Used by: {', '.join(sorted(f'{task.app}/{task.meta.name}' for task in group.holders)) or 'no task'}."
+    for copy in volume.copies:
+        lag = lag_ms(copy, now_unix_ms)
+        how = "not complete" if lag is None else f"{duration_text(lag)} behind" if lag else "up to date"
+        how = "being removed" if copy.discard else how + (f": {copy.problem}" if copy.problem else "")
+        yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {how}."
+    if volume.snapshots:
+        yield f"Snapshots: {', '.join(each.name for each in volume.snapshots)}."
+    if volume.HasField("failover"):
+        yield f"Last failover: {claims.failover_words(volume.failover)}."
+    if volume.HasField("failure"):
+        yield f"Last failure: {volume.failure.message}."
+    if why := group.why_pinned(by_itself=True):
+        yield f"Its tasks wait when its host is down or drained: {why}."
+    elif fails_over(volume.storage):
+        refusals = VolumePlacement(draft, nodes).refusals(group, failover=True)
+        stuck = why_no_majority_without(volume.node_id, nodes)
+        able = f"cannot take over: {stuck}" if stuck else "can take over"
+        yield from sorted(f"{names[node_id]} {why or able}." for node_id, why in refusals.items())
+    if fails_over(volume.storage) and (warning := few_voters_warning(nodes)):
+        yield f"Warning: {warning}."
+    if down and group.home is not None:
+        yield f"If the host will not come back: fairway node rm --force {group.home.meta.name}"

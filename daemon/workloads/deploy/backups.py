@@ -1,0 +1,84 @@
+"""What a deploy does with `x-fairway.backup`. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.node.errors import Refused, about
+from daemon.state.backups import find_target, policy_of
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.services import is_job
+from daemon.state.task_spec import named_mounts
+from daemon.state.tasks import named_volumes
+from daemon.workloads.commands.volume_schedules import set_policy
+from proto import control_pb2 as control
+from proto.objects_pb2 import ServiceSpec, Volume
+from raft.features import RECOVERY_LEVEL, SITES_LEVEL
+from raft.store import Store
+from spec.volumes.backup_recipes import has_dump
+from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+from spec.volumes.storage import volume_and_slots
+
+_JOB = "is a job, and a dump needs a running task; remove x-fairway.backup from it to have the files copied"
+
+
+def check_policy(store: Store, tenant: str, name: str, spec: control.VolumeSpec) -> None:
+    if spec.HasField("backup"):
+        with about(("volumes", name, "x-fairway", "backup", "to")):
+            require_level(store, SITES_LEVEL, "backups of volumes")
+            find_target(store, spec.backup.target, tenant)
+
+
+def policy_warnings(app: control.AppSpec) -> Iterator[str]:
+    for name, spec in sorted(app.volumes.items()):
+        if spec.backup.HasField("keep") and not spec.backup.cron:
+            yield f"volume {name} has no schedule, so `keep` has no effect: `fairway backup rm` removes its backups"
+    for name, service in sorted(app.services.items()):
+        if service.backup.HasField("dump") and is_job(service):
+            yield f"service {name} {_JOB}"
+
+
+def check_hooks(store: Store, app: control.AppSpec) -> None:
+    if any(spec.backup.drill_cron for spec in app.volumes.values()):
+        require_level(store, RECOVERY_LEVEL, "drills")
+    dumped: dict[str, str] = {}
+    for name, spec in sorted(app.services.items()):
+        if not spec.HasField("backup"):
+            continue
+        with about(("services", name, "x-fairway", "backup")):
+            require_level(store, SITES_LEVEL, "backups of volumes")
+            if needs_recovery_level(spec.backup):
+                require_level(store, RECOVERY_LEVEL, RECOVERY_KEYS)
+            mounted, hooks = sorted({*named_volumes(spec)}), spec.backup
+            if not mounted or hooks.volume not in ("", *mounted):
+                raise Refused(f"service {name} has commands for backups, and mounts no volume {hooks.volume}".strip())
+            if not has_dump(hooks):
+                continue
+            if not hooks.volume and len(mounted) > 1:
+                raise Refused(f"service {name} has several volumes; say with `volume` which one its dump stands for")
+            if hooks.recipe:
+                _check_recipe(name, spec, hooks.volume or mounted[0])
+            if (other := dumped.setdefault(hooks.volume or mounted[0], name)) != name:
+                raise Refused(f"services {other} and {name} both have a dump of volume {hooks.volume or mounted[0]}")
+
+
+def _check_recipe(name: str, spec: ServiceSpec, volume: str) -> None:
+    if is_job(spec):
+        raise Refused(f"service {name} {_JOB}")
+    if all(each.read_only for each in named_mounts(spec) if each.source == volume):
+        raise Refused(f"service {name} mounts volume {volume} read-only, so its recipe could not restore it")
+
+
+def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:
+    """Of a volume that exists, and of those that slots have of it."""
+    if (policy := policy_of(app.volumes[named.meta.name])) == policy_of(named):
+        return
+    if policy is None:
+        reply.warnings.append(f"volume {named.meta.name} is no longer backed up; its backups are kept")
+    for before in volume_and_slots(named, draft.store.table(Volume).by("app", (named.meta.tenant, named.app))):
+        if before.meta.name == named.meta.name or before.meta.name not in app.volumes:
+            if loss := set_policy(draft, before, policy):
+                reply.warnings.append(loss)
+            if before.meta.name not in reply.volumes_changed:
+                reply.volumes_changed.append(before.meta.name)

@@ -1,0 +1,63 @@
+"""Docker's own networks `host`, `none` and `bridge`, which stack files name as external ones. Pure.
+
+A network of such a name that an operator has created comes first.
+"""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from daemon.state.services import called
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.app import join_bridge
+
+HOST, NONE, BRIDGE = "host", "none", "bridge"
+
+
+def settle_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
+    """The app with the `network_mode` that each of them stands for, and warnings; itself where it names none.
+
+    Raises Refused where a service has further networks beside `host` or `none`."""
+    named = {key: each.shared_name or key for key, each in app.networks.items() if each.external}
+    named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
+    if not named:
+        return app, []
+    created = {called(each) for each in store.table(objects.Network) if each.meta.tenant == tenant}
+    warnings = [
+        f"networks.{key} is the cluster's network named {name}, not Docker's; for that, write `network_mode: {name}`"
+        for key, name in sorted(named.items())
+        if name in created and name != BRIDGE
+    ]
+    modes = {key: name for key, name in named.items() if name not in created}
+    settled = control.AppSpec()
+    settled.CopyFrom(app)
+    for key in modes:
+        del settled.networks[key]
+    for name in sorted(settled.services):
+        spec = settled.services[name]
+        for key in [key for key in spec.networks if key in modes]:
+            if modes[key] != BRIDGE and len(app.services[name].networks) > 1:
+                raise Refused(
+                    f"services.{name}.networks: {key} is Docker's network {modes[key]}, which cannot be combined with "
+                    "others; remove it, or the others"
+                )
+            spec.networks.remove(key)
+            if modes[key] == HOST:
+                warnings += _use_host_network(name, spec)
+            elif modes[key] == BRIDGE:
+                join_bridge(settled, spec)
+        for by_network in (spec.network_aliases, spec.fixed_addresses):
+            for key in modes.keys() & by_network.keys():
+                del by_network[key]
+                warnings.append(f"service {name}: aliases and addresses have no effect in the network {modes[key]}")
+    return settled, warnings
+
+
+def _use_host_network(name: str, spec: objects.ServiceSpec) -> list[str]:
+    spec.container.host_network = True
+    published = [port for port in spec.ports if port.published]
+    for port in published:
+        spec.ports.remove(port)
+    words = f"service {name}: ports has no effect in the host's network, which opens all ports of the service there"
+    return [words] if published else []

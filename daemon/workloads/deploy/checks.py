@@ -1,0 +1,18 @@
+"""What must hold of an app before it is deployed, wherever its spec comes from. Raises Refused."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from proto import control_pb2 as control
+from spec import app as spec_app
+
+PROBLEMS_SHOWN_MAX = 10
+
+
+def check_app(app: control.AppSpec) -> None:
+    """Everything that can be said without looking at the cluster, by the rules that `fairway` has too."""
+    problems = [str(problem) for problem in spec_app.check_app(app)]
+    if len(problems) > PROBLEMS_SHOWN_MAX:
+        problems[PROBLEMS_SHOWN_MAX:] = [f"and {len(problems) - PROBLEMS_SHOWN_MAX} more problems"]
+    if problems:
+        raise Refused("\n".join(problems))

@@ -1,0 +1,42 @@
+"""What must hold of the cluster before an app exports services. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Kind, Refused, about
+from daemon.state.export_permission import has_export, may_export
+from daemon.state.exports import EXPORTS_MAX
+from daemon.state.permissions import EXPORT, Ask, Asker
+from net.model import GATEWAY_PORT
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import whole
+
+
+def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
+    """Raises Refused."""
+    names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
+    ask, askers = Ask(EXPORT), (Asker.deploying(store, tenant, app.name, name) for name in names)
+    if lacking := [each for each in askers if not may_export(store, each)]:
+        problems = [f"  service {each.service} wants to {ask.words}" for each in lacking]
+        commands = [f"  {ask.command(each)}" for each in lacking]
+        lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
+        raise Refused("\n".join(lines), Kind.DENIED)
+    services = whole(store).table(objects.Service)
+    count = len(names) + sum((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(has_export))
+    if names and count > EXPORTS_MAX:
+        raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)
+    for name in sorted(app.services) if count else ():
+        if _takes_gateway_port(app.services[name]):
+            with about(("services", name, "ports")):
+                raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
+    if names and any((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(_publishes)):
+        raise Refused(f"exports need port {GATEWAY_PORT}, but another app publishes it", Kind.CONFLICT)
+
+
+def _publishes(service: objects.Service) -> bool:
+    return _takes_gateway_port(service.spec)
+
+
+def _takes_gateway_port(spec: objects.ServiceSpec) -> bool:
+    return any((port.protocol, port.published) == ("tcp", GATEWAY_PORT) for port in spec.ports)

@@ -1,0 +1,122 @@
+"""`external: true` and `name` of an app's networks and volumes: whose they are, and who may call them so. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.services import Part, called, has_own_volumes
+from daemon.state.tasks import named_volumes
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import nameable
+from spec.words import names_text
+
+NAMES_SHOWN_MAX = 10
+AnyPart = TypeVar("AnyPart", objects.Network, objects.Volume)
+
+
+def names_external(app: control.AppSpec) -> bool:
+    return any(network.external for network in app.networks.values()) or any(
+        volume.external for volume in app.volumes.values()
+    )
+
+
+def settle_external(store: Store, tenant: str, app: control.AppSpec) -> None:
+    """Notes in the services' specs, in place, which networks and volumes of other apps are meant.
+
+    Raises Refused: NOT_FOUND where no app has one of that name, CONFLICT where two have, NOT_POSSIBLE while a volume is
+    being removed, INVALID for what cannot be shared."""
+    services = app.services.values()
+    networks, volumes = store.table(objects.Network), store.table(objects.Volume)
+    asked_networks = {
+        name: app.networks[name].shared_name or name
+        for name in sorted({name for spec in services for name in spec.networks})
+        if name in app.networks and app.networks[name].external
+    }
+    asked_volumes = {
+        name: app.volumes[name].shared_name or name
+        for name in sorted({name for spec in services for name in named_volumes(spec)})
+        if name in app.volumes and app.volumes[name].external
+    }
+    _check_there(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
+    found = {name: _found(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
+    held = {name: _found(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
+    for name, volume in held.items():
+        if volume.removing:
+            why = f"volume {called(volume)} ({name} in the file) is being removed with app {volume.app}"
+            raise Refused(f"{why}; deploy again when another is there", Kind.NOT_POSSIBLE)
+    for service in sorted(app.services):
+        _settle_service(service, app.services[service], found, held)
+
+
+def _settle_service(
+    name: str, spec: objects.ServiceSpec, networks: dict[str, objects.Network], volumes: dict[str, objects.Volume]
+) -> None:
+    for network in spec.networks:
+        if network in networks:
+            spec.external_networks[network] = networks[network].meta.id
+    for volume in named_volumes(spec):
+        if volume not in volumes:
+            continue
+        if has_own_volumes(spec):
+            raise Refused(
+                f"service {name} has volumes of its own for each task, and {volume} is a volume of another app: "
+                "leave external out"
+            )
+        spec.external_volumes[volume] = volumes[volume].meta.id
+
+
+def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
+    """Raises Refused with all that no app has, and the commands that create it."""
+    problems, commands = [], []
+    for what, kind, asked in kinds:
+        present, known = (_called(each.table(kind), tenant) for each in (store, nameable(store)))
+        missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
+        if not missing:
+            continue
+        more = f" and {len(known) - NAMES_SHOWN_MAX} more" if len(known) > NAMES_SHOWN_MAX else ""
+        there = f"there are {', '.join(known[:NAMES_SHOWN_MAX])}{more}" if known else f"there is no {what} yet"
+        keys = ", ".join(f"{what}s.{name}" for name in missing)
+        (first, *others) = missing.values()
+        lacking = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
+        problems.append(f"{keys} {lacking} ({there})")
+        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
+    if problems:
+        raise Refused(
+            "\n".join([*problems, "to create it outside any app, and deploy again:", *commands])
+            + "\nIf another app defines it, deploy that app first; its name is APP_NAME unless that app's file says "
+            "another",
+            Kind.NOT_FOUND,
+        )
+
+
+def _called(parts: Iterable[Any], tenant: str) -> list[str]:
+    return sorted(called(part) for part in parts if part.meta.tenant == tenant)
+
+
+def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
+    """The one that is there; refused where several are."""
+    meant = [part for part in parts if part.meta.tenant == tenant and called(part) == wanted]
+    if len(meant) > 1:
+        owners = names_text(sorted(part.app for part in meant), "apps")
+        raise Refused(
+            f"{what}s.{name}: {owners} have a {what} {wanted!r} each; give one of them a `name` of its own",
+            Kind.CONFLICT,
+        )
+    return meant[0]
+
+
+def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, wanted: str) -> None:
+    """Two parts of one kind cannot be called the same. Raises Refused (CONFLICT)."""
+    if not wanted:
+        return
+    for part in parts:
+        if part.meta.tenant == tenant and called(part) == wanted and (part.app, part.meta.name) != (app, name):
+            raise Refused(
+                f"{name} cannot be named {wanted!r}: that is {part.meta.name} of app {part.app}; to use that one, say "
+                "`external: true`",
+                Kind.CONFLICT,
+            )

@@ -1,0 +1,88 @@
+"""Addresses that an app asks for, beside those that the cluster has. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.cluster_addresses import floating_refusal
+from daemon.state.network_grants import check_address_grants
+from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
+from daemon.state.tenants import isolated_tenant
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.addresses import is_in, pools_of
+from raft.store import Store
+from raft.view import whole
+from spec.app import DEFAULT_TENANT
+
+
+def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
+    """Floating addresses are from outside of the cluster's own, of one tenant, and allowed. Raises Refused."""
+    wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
+    if not wanted:
+        return
+    of_cluster = {each.ip for each in whole(store).table(ClusterAddress)}
+    for text, name in wanted.items():
+        if refusal := floating_refusal(store, text):
+            raise Refused(f"service {name}: {refusal}")
+        if text in of_cluster:
+            problem = "is an address of the cluster; routes and published ports answer there without this key"
+            raise Refused(f"service {name}: {text} {problem}", Kind.CONFLICT)
+    check_address_grants(store, tenant, app.services)
+    _check_allowed(store, app, tenant)
+
+
+def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
+    """A service keeps the addresses that it has: neither an upgrade nor a new limit may block its next deploy."""
+    problems, commands = [], []
+    of_app = Asker.deploying(store, tenant, app.name, "")
+    for name in sorted(app.services):
+        asker = replace(of_app, service=name)
+        limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
+        if not is_strict(store) and not asker.is_strict and not any(applies(each, asker, "") for each in limits):
+            continue
+        deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
+        for ask in _not_allowed(store, asker, app.services[name]):
+            if deployed is None or ask.value not in deployed.spec.floating_addresses:
+                problems.append(f"  service {name} wants to {ask.words}")
+                commands.append(f"  {ask.command(asker)}")
+    if problems:
+        lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
+        raise Refused("\n".join(lines), Kind.DENIED)
+
+
+def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    """Of a deploy that is not refused."""
+    asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
+    for ask in _not_allowed(store, asker, app.services[name]):
+        yield (
+            f"it takes the floating address {ask.value} from any other machine that has it; "
+            f"if that is intended, run `{ask.command(asker)}`"
+        )
+
+
+def _not_allowed(store: Store, asker: Asker, spec: objects.ServiceSpec) -> list[Ask]:
+    """An isolated tenant's grant is its permission."""
+    asked = [Ask(ADDRESS, address) for address in spec.floating_addresses]
+    if not asked or isolated_tenant(store, asker.tenant) is not None:
+        return []
+    return refused(asked, asker, "", None, permissions_of(store))
+
+
+def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:
+    """Raises Refused (INVALID) for addresses that the cluster itself uses."""
+    wanted = [
+        (name, address)
+        for name in sorted(app.services)
+        for addresses in app.services[name].fixed_addresses.values()
+        for address in addresses.values
+    ]
+    if not wanted:
+        return
+    for cluster in store.table(objects.Cluster):
+        for name, address in wanted:
+            if is_in(address, pools_of(cluster.network)):
+                raise Refused(f"service {name}: {address} is one of the addresses that the cluster assigns itself")

@@ -1,0 +1,159 @@
+"""What a service gets of its host without naming it: by joining another service, by high limits, or by a log receiver
+at a host's address. Pure.
+
+Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from daemon.node.errors import Kind, Refused
+from daemon.state import constraints
+from daemon.state.permissions import (
+    CAPABILITY,
+    HOST_IPC,
+    HOST_NETWORK,
+    LOG_RECEIVER,
+    Ask,
+    Asker,
+    asks,
+    is_strict,
+    permissions_of,
+    refused_on,
+)
+from daemon.state.task_spec import spec_of
+from daemon.state.tenants import host_refusal, isolated_tenant, isolated_tenants
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules import log_receivers
+from proto.rules.addresses import address_in, is_in, pools_of
+from raft.store import Store
+from runtime.oci.kernel_shares import SHARES_DEFAULT, SHARES_PER_CORE
+from spec.sharing import owner_of_tasks
+from spec.tenants import LOCKED_MEMORY_BYTES_DEFAULT, ceilings_of
+
+PIDS_MAX = 32_768  # without a permission
+# Ulimit -> the highest value that needs no permission, and the capability that has the same effect.
+_ULIMITS_MAX = {
+    "rtprio": (0, "SYS_NICE"),
+    "nice": (20, "SYS_NICE"),
+    "memlock": (LOCKED_MEMORY_BYTES_DEFAULT, "IPC_LOCK"),
+}
+
+Specs = Mapping[str, objects.ServiceSpec]
+
+
+@dataclass(frozen=True)
+class Lacking:
+    ask: Ask
+    tolerated: bool  # the deployed service has it already, and the cluster is not strict
+
+
+def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
+    """What is not allowed on every host that may run the service."""
+    tenant = isolated_tenant(store, app.tenant)
+    asked = implied_asks(store, tenant, app.services[name], app.services)
+    if not asked:
+        return []
+    asker, permissions = Asker.deploying(store, app.tenant, app.name, name), permissions_of(store)
+    nodes = list(store.table(objects.Node))
+    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
+    for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
+        own, wanted = asks(app.services[each].container), constraints.parse_all(app.services[each].constraints)
+        nodes = [
+            node
+            for node in nodes
+            if constraints.first_refusal(wanted, node) is None
+            and not refused_on(node, own, replace(asker, service=each), permissions)
+        ] or nodes
+    lacking = {ask for node in nodes for ask in refused_on(node, asked, asker, permissions)}
+    deployed = deployed_specs(store, asker)
+    tolerant = name in deployed and not is_strict(store) and not asker.is_strict
+    had = implied_asks(store, tenant, deployed[name], deployed) if tolerant else []
+    return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
+
+
+def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    """Of a deploy that is not refused."""
+    for each in implied_lacking(store, app, name):
+        asker = Asker.deploying(store, app.tenant, app.name, name)
+        yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
+
+
+def check_debug(store: Store, task: objects.Task) -> None:
+    """A container for debugging joins the task's namespaces and can trace its processes. Raises Refused (DENIED)."""
+    asker, container = Asker.of(task), spec_of(task).container
+    deployed = deployed_specs(store, asker)
+    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
+    owner = deployed.get(container.sharing.processes, spec_of(task)).container
+    if owner.host_processes and not container.privileged:
+        asked.append(Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
+    node = store.get(objects.Node, task.node_id) or objects.Node()
+    if lacking := refused_on(node, asked, asker, permissions_of(store)):
+        words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
+        raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
+
+
+def deployed_specs(store: Store, asker: Asker) -> Specs:
+    services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
+    return {each.meta.name: each.spec for each in services if not each.removing}
+
+
+def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
+    """Each once, and without those that it names. `tenant`: None where it is not isolated."""
+    container = spec.container
+    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
+    receiver = log_receivers.receiver_of(container.logging)
+    if receiver is not None and (address := address_in(receiver.host)) is not None:
+        owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
+        # The host dials the receiver, and it reaches the tasks of all tenants.
+        pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
+        if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
+            found.append(Ask(LOG_RECEIVER, str(receiver)))
+    named = asks(container) if found else ()
+    return [ask for ask in dict.fromkeys(found) if ask not in named]
+
+
+def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
+    """Sharing processes gives everything: /proc/PID/root leads to the owner's mounts, and ptrace(2) to the rest."""
+    for owner, kind in (
+        (container.sharing.processes, None),
+        (container.sharing.ipc, HOST_IPC),
+        (container.network_of, HOST_NETWORK),
+    ):
+        for ask in _reachable(others[owner].container) if owner in others else ():
+            if kind in (None, ask.kind):
+                yield replace(ask, why=f"by joining {owner}")
+
+
+def _reachable(container: objects.ContainerSpec) -> list[Ask]:
+    """From within the container; its logs are sent by the daemon."""
+    return [ask for ask in asks(container) if ask.kind != LOG_RECEIVER]
+
+
+def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[Ask]:
+    """An isolated tenant has ceilings of its own."""
+    ceilings = {} if tenant is None else ceilings_of(tenant)
+
+    def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[Ask]:
+        if not 0 <= value <= ceilings.get(name, highest):
+            yield Ask(
+                CAPABILITY, capability, why=why, ceiling=f"--max-{name} {value}" * (name in ceilings and value > 0)
+            )
+
+    for limit in spec.container.ulimits:
+        if limit.name in _ULIMITS_MAX:
+            yield from beyond(
+                limit.name, limit.hard, *_ULIMITS_MAX[limit.name], f"for the ulimit {limit.name}={limit.hard}"
+            )
+    why = f"for more than {ceilings.get('processes', PIDS_MAX)} processes"
+    yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)
+    if tenant is None:
+        return
+    shares, resources = spec.container.shares, spec.resources
+    fair = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000  # what it has without cpu_shares
+    yield from beyond("cpu_shares", shares.cpu_shares, fair, "SYS_NICE", f"for cpu_shares above {fair}")
+    if memory_bytes := resources.memory_limit_bytes:
+        yield from beyond("swap", shares.swap_bytes, memory_bytes, "SYS_RESOURCE", "for more swap than memory")

@@ -1,0 +1,132 @@
+"""A deploy that asks hosts for what no operator allows is refused before anything changes, with what would allow it.
+Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from daemon.node.errors import Kind, Refused
+from daemon.state import constraints
+from daemon.state.permissions import (
+    ALL_CAPABILITIES,
+    CAPABILITY,
+    LIMITED,
+    PATHS,
+    WORDS,
+    Ask,
+    Asker,
+    applies,
+    asks,
+    confines,
+    covers,
+    permissions_of,
+    refused_on,
+)
+from daemon.state.tenants import Strictness, host_refusal
+from daemon.workloads.deploy.docker_socket import socket_advice
+from daemon.workloads.deploy.implied_permissions import implied_lacking
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules.container_rules import UNCONFINED
+from raft.store import Store
+from spec.app import DEFAULT_TENANT
+from spec.volumes.remotes import remote_warnings
+from storage.bind_mounts import is_docker_socket, is_harmless
+
+SHOWN_MAX = 50
+# Their power does not end at the namespaces of a container (capabilities(7)).
+HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "DAC_READ_SEARCH", "BPF")
+
+
+def check_permissions(store: Store, app: control.AppSpec) -> None:
+    """Raises Refused (DENIED) with all that is missing for all services, each with the command that allows it."""
+    nodes = list(store.table(objects.Node))
+    permissions = permissions_of(store)
+    missing: list[str] = []
+    allowing: list[tuple[Ask, Asker, str]] = []
+    of_app = Asker.deploying(store, app.tenant, app.name, "")
+    for name in sorted(app.services):
+        spec, asker = app.services[name], replace(of_app, service=name)
+        node, lacking = _best(nodes, spec, asker, permissions)
+        for ask in lacking:
+            missing.append(f"service {name} wants to {ask.words}")
+            allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
+        for each in implied_lacking(store, app, name):
+            if not each.tolerated:
+                missing.append(f"service {name} wants to {each.ask.words}")
+                allowing.append((each.ask, asker, ""))
+    if not missing:
+        return
+    commands = [
+        ask.command(asker, node)
+        for ask, asker, node in allowing
+        if not any(covers(other, ask) and other != ask and place == node for other, _, place in allowing)
+    ]
+    lines = ["no host allows this yet:", *(f"  {each}" for each in missing[:SHOWN_MAX])]
+    if len(missing) > SHOWN_MAX:
+        lines.append(f"  and {len(missing) - SHOWN_MAX} more")
+    lines += [
+        "to allow this, run the following and deploy again:",
+        *(f"  {each}" for each in list(dict.fromkeys(commands))[:SHOWN_MAX]),
+    ]
+    raise Refused("\n".join(lines), Kind.DENIED)
+
+
+def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
+    """Where the cluster confines no task by default, "unconfined" says nothing: without it a file that was deployed
+    before changes no service."""
+    unconfined = [name for name, spec in app.services.items() if spec.container.apparmor_profile == UNCONFINED]
+    if not unconfined or any(confines(cluster) for cluster in store.table(objects.Cluster)):
+        return app
+    if (app.tenant or DEFAULT_TENANT) in Strictness(store):
+        return app
+    settled = control.AppSpec()
+    settled.CopyFrom(app)
+    for name in unconfined:
+        settled.services[name].container.apparmor_profile = ""
+    return settled
+
+
+def _best(
+    nodes: Sequence[objects.Node], spec: objects.ServiceSpec, asker: Asker, permissions: Sequence[objects.Permission]
+) -> tuple[str, list[Ask]]:
+    """The host that lacks least of what the service asks for, by name, and what that is."""
+    asked = asks(spec.container)
+    if not asked or not nodes:
+        return "", []
+    wanted = constraints.parse_all(spec.constraints)
+    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
+    possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
+    found = []
+    for node in possible:
+        lacking = refused_on(node, asked, asker, permissions)
+        if not lacking:
+            return "", []
+        found.append((node.meta.name, lacking))
+    return min(found, key=lambda one: (len(one[1]), one[0]))
+
+
+def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    """What reaches into the host, and is granted only because no operator has decided about it."""
+    asked = [ask for ask in asks(app.services[name].container) if ask.kind in LIMITED]
+    if not asked or (asker := Asker.deploying(store, app.tenant, app.name, name)).is_strict:
+        return
+    decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
+    for ask in asked:
+        if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
+            yield f"it may {ask.words}, as may every service until `fairway allow limit {WORDS[ask.kind]}`"
+
+
+def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:
+    """What is not quite as the file says."""
+    for mount in spec.container.mounts:
+        if mount.kind == objects.Mount.KIND_REMOTE:
+            yield from remote_warnings(mount)
+        if mount.kind == objects.Mount.KIND_BIND and is_harmless(mount.source) and not mount.read_only:
+            yield f"{mount.source} of its host is mounted read-only"
+        if mount.kind == objects.Mount.KIND_BIND and is_docker_socket(mount.source):
+            yield (
+                f"{mount.source} is there only where Docker runs too, after `fairway allow mount {mount.source}`: "
+                f"{socket_advice(spec.container.image)}"
+            )

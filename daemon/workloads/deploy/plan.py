@@ -1,0 +1,439 @@
+"""A deploy: from the app as it is asked for and the store to what changes, in words and as a transaction. Pure.
+
+Services that do not differ are left untouched. A change that needs new tasks counts the service's generation
+up; the number of replicas, labels, balancing and floating addresses do not. Services that are no longer in the file
+are marked as being removed; the orchestrator stops their tasks and deletes them. Volumes outlive what used them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
+
+from daemon.leader.orchestration.services.revisions import start_rollout
+from daemon.node.errors import Kind, Refused
+from daemon.state.backups import policy_of
+from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
+from daemon.state.draft import Draft
+from daemon.state.host_listeners import check_listeners
+from daemon.state.images import app_scopes, find_image
+from daemon.state.leases import LeasePool
+from daemon.state.ports import PortLeases, settle_vip
+from daemon.state.quota import check_volumes
+from daemon.state.routes import check_routes
+from daemon.state.services import external_ids, follows_hosts, is_job, slots_of
+from daemon.state.storage_changes import change_storage
+from daemon.workloads.commands.jobs import completion_changes, failed_before, settle_runs
+from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
+from daemon.workloads.commands.quotas import quota_warnings
+from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
+from daemon.workloads.commands.secrets import AppFiles
+from daemon.workloads.commands.services import mark_removing, plan_remove_app, plan_remove_service, plan_scale
+from daemon.workloads.deploy.backups import change_policy, check_hooks, check_policy, policy_warnings
+from daemon.workloads.deploy.builtin_networks import settle_builtin_networks
+from daemon.workloads.deploy.checks import check_app
+from daemon.workloads.deploy.compose_level import has_hostname_template, says_compose, says_storage
+from daemon.workloads.deploy.diff import spec_changes
+from daemon.workloads.deploy.exports import check_exports
+from daemon.workloads.deploy.external import check_shared_name, names_external, settle_external
+from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
+from daemon.workloads.deploy.images import check_origins, note_images
+from daemon.workloads.deploy.origin import remembered, same_project
+from daemon.workloads.deploy.permission_checks import check_permissions, settle_confinement
+from daemon.workloads.deploy.port_choice import chosen_ports, settle_port_choices
+from daemon.workloads.deploy.spec_resolution import (
+    settle_external_links,
+    settle_init_images,
+    settle_network_sharing,
+    settled_app,
+)
+from daemon.workloads.deploy.warnings import warnings_of
+from daemon.workloads.deploy.zones import check_zones, zone_warnings
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
+from spec.exports import uses_regions
+from spec.http.files import all_files
+from spec.http.level import has_new_keys
+from spec.kinds import Pairs
+from spec.problems import At, Findings
+from spec.volumes.options import settle_volume_options
+from spec.volumes.storage import settled, volume_and_slots
+
+__all__ = [
+    "plan_deploy",
+    "plan_remove_app",
+    "plan_remove_node",
+    "plan_remove_service",
+    "plan_scale",
+    "plan_update_node",
+]
+
+Change = control.ServiceChange
+
+
+def plan_deploy(
+    store: Store,
+    app: control.AppSpec,
+    now_unix_ms: int,
+    new_id: Callable[[], str],
+    files: Sequence[objects.TaskFile] = (),
+    origin: objects.Origin | None = None,
+    checked: bool = False,
+    images_to_build: Collection[str] | None = None,
+) -> tuple[control.PlanAppReply, TransactionBuilder, objects.App]:
+    """What the deploy changes, its transaction and the app as it will be. `files`: the secrets and configs that the
+    app defines, as they may be stored. `origin`: where the app's own files come from, where that is known.
+    `checked`: it has passed `check_app`. `images_to_build`: given for a plan; see `note_images`.
+
+    Raises Refused: INVALID for what the spec says, CONFLICT for a port that another app publishes, EXHAUSTED
+    where an address pool or the tenant's quota is, NOT_POSSIBLE while the app's volumes are being removed."""
+    asked, of_networks = settle_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
+    written, app = app, settle_port_choices(store, asked, app.tenant or DEFAULT_TENANT)
+    if not checked or app is not written:
+        check_app(app)
+    app = settle_volume_options(app, At(Findings()))
+    app = settled_app(store, app, app.tenant or DEFAULT_TENANT)
+    check_floating(store, app, app.tenant or DEFAULT_TENANT)
+    check_fixed_addresses(store, app)
+    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
+    app = settle_confinement(store, app)
+    check_permissions(store, app)
+    check_exports(store, app, app.tenant or DEFAULT_TENANT)
+    _check_ipv6(store, app)
+    check_hooks(store, app)
+    check_origins(store, app, images_to_build)
+    deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
+    check_zones(store, deploy.tenant, deploy.app)
+    deploy.tenant_and_app()
+    deploy.networks()
+    deploy.volumes()
+    deploy.services()
+    deploy.say_whose()
+    deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
+    deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
+    deploy.reply.warnings.extend(renamed_app(store, deploy.tenant, app, origin))
+    deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
+    note_images(store, app, images_to_build, deploy.reply)
+    deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])
+    deploy.reply.warnings.extend([*quota_warnings(store, app), *policy_warnings(app)])
+    return deploy.reply, deploy.builder, deploy.stored_app
+
+
+def _check_ipv6(store: Store, app: control.AppSpec) -> None:
+    if any(cluster.network.ipv6_prefix for cluster in store.table(objects.Cluster)):
+        return
+    for name in sorted(app.networks):
+        if line := app.networks[name].ipv6_wanted_line:
+            raise Refused(
+                f"networks.{name}.enable_ipv6 (line {line}) is true, and this cluster has no IPv6: leave it out "
+                "(a cluster has IPv6 unless it was made by `fairway init --ipv6-prefix none`)"
+            )
+
+
+@dataclass
+class _Deploy:
+    store: Store
+    app: control.AppSpec
+    now_unix_ms: int
+    new_id: Callable[[], str]
+    files: Sequence[objects.TaskFile] = ()
+    origin: objects.Origin | None = None
+    other_project: bool = False
+    builder: TransactionBuilder = field(default_factory=TransactionBuilder)
+    reply: control.PlanAppReply = field(default_factory=control.PlanAppReply)
+    stored_app: objects.App = field(default_factory=objects.App)
+
+    def __post_init__(self) -> None:
+        self.tenant = self.app.tenant or DEFAULT_TENANT
+        self.key = (self.tenant, self.app.name)
+        self._replaced: set[str] = set()  # names of services whose tasks are
+        self.leases = LeasePool(self.store)
+        self.ports = PortLeases(self.store, self.leases)
+        self.nodes = self.store.table(objects.Node).by_id()
+        self._find_image = cache(partial(find_image, self.store, app_scopes(self.store, *self.key)))
+        self._settle_references()
+        self._settle_files()
+
+    def _settle_references(self) -> None:
+        """The specs name networks and volumes of other apps, and images of init tasks; from here on their ids and
+        digests too, in a copy of the app."""
+        if any(link.external for spec in self.app.services.values() for link in spec.links):
+            asked, self.app = self.app, control.AppSpec()
+            self.app.CopyFrom(asked)
+            settle_external_links(self.store, self.tenant, self.app)
+        if any(spec.container.network_of or spec.container.network_shared for spec in self.app.services.values()):
+            asked, self.app = self.app, control.AppSpec()
+            self.app.CopyFrom(asked)
+            settle_network_sharing(self.app)
+        init = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
+        if init or names_external(self.app):
+            asked, self.app = self.app, control.AppSpec()
+            self.app.CopyFrom(asked)
+        if names_external(self.app):
+            settle_external(self.store, self.tenant, self.app)
+        for name in init:
+            before = self.store.table(objects.Service).unique("name", (*self.key, name))
+            known = before.spec.container if before is not None else None
+            settle_init_images(self.store, app_scopes(self.store, *self.key), self.app.services[name].container, known)
+
+    def _settle_files(self) -> None:
+        """The specs name secrets and configs; from here on their versions too, in a copy of the app."""
+        if any(all_files(spec) for spec in self.app.services.values()):
+            asked, self.app = self.app, control.AppSpec()
+            self.app.CopyFrom(asked)
+            settled = AppFiles(self.store, self.tenant, self.app.name, self.files, self.builder, self.new_id)
+            for name in sorted(self.app.services):
+                settled.settle(self.app.services[name])
+
+    def meta(self, name: str, labels: Mapping[str, str] | None = None) -> objects.Meta:
+        return objects.Meta(id=self.new_id(), name=name, tenant=self.tenant, labels=labels or {}, format=1)
+
+    def tenant_and_app(self) -> None:
+        if self.store.table(objects.Tenant).unique("name", self.tenant) is None:
+            tenant = objects.Tenant(meta=self.meta(self.tenant))
+            self.builder.create(tenant)
+        before = self.store.table(objects.App).unique("name", self.key)
+        if before is None:
+            self.stored_app.meta.CopyFrom(self.meta(self.app.name))
+            self.stored_app.generation = 1
+            if self.origin is not None:
+                self.stored_app.origin.CopyFrom(self.origin)
+            self.builder.create(self.stored_app)
+        else:
+            self.stored_app.CopyFrom(before)
+            self.stored_app.generation += 1
+            if self.origin is not None:
+                self._settle_origin(self.origin)
+            self.builder.update(self.stored_app)
+
+    def _settle_origin(self, given: objects.Origin) -> None:
+        services = self.store.table(objects.Service).by("app", self.key)
+        running = {each.meta.name: each.spec for each in services if not each.removing and not each.spec.job.once}
+        known = self.stored_app.origin
+        self.other_project = not same_project(known, given, running, self.app.services)
+        self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
+
+    def say_whose(self) -> None:
+        """Another project may add to the app, but what it changes or removes is not its own."""
+        harmless = (Change.UNCHANGED, Change.CREATE)
+        self.reply.other_project = self.other_project and any(
+            each.action not in harmless for each in self.reply.changes
+        )
+
+    def networks(self) -> None:
+        """Creates what a service uses. What none uses any more is said here and deleted by the orchestrator
+        when the last task on it is gone."""
+        used = {
+            name for spec in self.app.services.values() for name in spec.networks if name not in spec.external_networks
+        }
+        table = self.store.table(objects.Network)
+        known = {network.meta.name: network for network in table.by("app", self.key)}
+        for name in sorted(used):
+            spec = self.app.networks[name] if name in self.app.networks else control.NetworkSpec()
+            check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
+            before = known.get(name)
+            if before is None:
+                network = objects.Network(meta=self.meta(name, spec.labels), app=self.app.name)
+                network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
+                network.closed, network.shared_name = spec.closed, spec.shared_name
+                lease, network.ordinal = self.leases.network_ordinal(network.meta.id)
+                self.builder.create(lease).create(network)
+                self.reply.networks_created.append(name)
+                continue
+            network = objects.Network()
+            network.CopyFrom(before)
+            network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
+            network.closed, network.shared_name = spec.closed, spec.shared_name
+            _set_labels(network.meta, spec.labels)
+            if network != before:
+                self.builder.update(network)
+        if leaving := known.keys() - used:
+            elsewhere = external_ids(self.store)
+            self.reply.networks_removed.extend(name for name in sorted(leaving) if known[name].meta.id not in elsewhere)
+
+    def volumes(self) -> None:
+        if not self.app.volumes:
+            return
+        table, draft = self.store.table(objects.Volume), Draft(self.store, self.now_unix_ms, self.new_id)
+        for name in sorted(self.app.volumes):
+            spec = self.app.volumes[name]
+            if spec.HasField("storage"):
+                self.builder.needs(STORAGE_LEVEL)
+            if spec.external:
+                continue
+            check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
+            check_policy(self.store, self.tenant, name, spec)
+            before = table.unique("name", (*self.key, name))
+            if before is None:
+                self.builder.create(
+                    objects.Volume(
+                        meta=self.meta(name, spec.labels),
+                        app=self.app.name,
+                        driver_options=spec.driver_options,
+                        storage=settled(spec.storage) if spec.HasField("storage") else None,
+                        shared_name=spec.shared_name,
+                        seeded=spec.seeded,
+                        backup=policy_of(spec),
+                    )
+                )
+                self.reply.volumes_created.append(name)
+                continue
+            if before.removing:
+                raise Refused(
+                    f"app {self.app.name} is being removed with its volumes; deploy it again when volume {name} "
+                    "is gone",
+                    Kind.NOT_POSSIBLE,
+                )
+            if before.driver_options != spec.driver_options:
+                self.reply.warnings.append(f"volume {name} exists already and keeps the options that it has")
+            volume = draft.edit(before)
+            volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
+            if spec.HasField("storage") or before.HasField("storage"):
+                self._change_storage(draft, before)
+            change_policy(draft, before, self.app, self.reply)
+        self.builder.extend(draft.builder())
+        check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
+
+    def _change_storage(self, draft: Draft, named: objects.Volume) -> None:
+        """Of a volume, and of those that slots have of it."""
+        name = named.meta.name
+        for before in volume_and_slots(named, self.store.table(objects.Volume).by("app", self.key)):
+            if before.meta.name == name or before.meta.name not in self.app.volumes:
+                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage, named))
+                if draft.edit(before).storage != before.storage:
+                    self.reply.volumes_changed.append(before.meta.name)
+
+    def services(self) -> None:
+        newer = any(says_compose(spec) for spec in self.app.services.values())
+        self.builder.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
+        if any(says_storage(spec) for spec in self.app.services.values()):
+            self.builder.needs(STORAGE_LEVEL)
+        if any(spec.HasField("alerts") for spec in self.app.services.values()):
+            self.builder.needs(MONITORING_LEVEL)
+        if any(
+            spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in self.app.services.values()
+        ):
+            self.builder.needs(SITES_LEVEL)
+        if any(map(has_hostname_template, self.app.services.values())):
+            self.builder.needs(DATA_LEVEL)
+        if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
+            self.builder.needs(MONITORING_LEVEL)
+        if any(map(uses_regions, self.app.services.values())):
+            self.builder.needs(SITES_LEVEL)
+        known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
+        removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
+        removed = [service for service in removed if not service.spec.job.once]  # which is not of the file
+        leaving = {service.meta.id for service in removed}
+        for name in dependencies_first(self.app.services):
+            before = known.get(name)
+            if before is None:
+                self._create(name)
+            else:
+                self._update(before, self.app.services[name])
+        self.reply.changes.sort(key=lambda change: change.service)
+        for service in removed:
+            if not service.removing:
+                marked = mark_removing(service)
+                marked.deployed = self.stored_app.generation
+                self.builder.update(marked)
+                self.reply.changes.add(
+                    action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
+                )
+        self.ports.settle(self.builder, leaving)
+        check_listeners(self.store, self.app, {service.meta.id for service in known.values()})
+
+    def _create(self, name: str) -> None:
+        spec = self.app.services[name]
+        service = objects.Service(meta=self.meta(name, self._labels(name)), app=self.app.name, spec=spec, generation=1)
+        service.deployed = self.stored_app.generation
+        service.image_digest = self._digest(spec, None)
+        settle_vip(self.store, self.leases, self.builder, service)
+        self.ports.want(service)
+        self.builder.create(service)
+        self.reply.changes.add(action=Change.CREATE, service=name, replicas_after=self._count(spec))
+
+    def _update(self, before: objects.Service, spec: objects.ServiceSpec) -> None:
+        name = before.meta.name
+        spec = with_restart(before.spec, spec)
+        after = objects.Service()
+        after.CopyFrom(before)
+        after.spec.CopyFrom(spec)
+        after.removing = False
+        reasons, quiet_reasons = spec_changes(before.spec, spec)
+        if (labels := self._labels(name)) or before.meta.labels:
+            _set_labels(after.meta, labels)
+            quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
+        reasons += completion_changes(before.spec, spec)
+        settle_runs(before, after)
+        after.image_digest = self._digest(spec, before)
+        same_image = before.spec.container.image == spec.container.image
+        if same_image and before.image_digest and after.image_digest != before.image_digest:
+            reasons.append(f"image content changed ({_short(before.image_digest)} -> {_short(after.image_digest)})")
+        if not reasons and not before.removing:
+            reasons = failed_before(before, self.store.table(objects.Task).by("service", before.meta.id))
+        if not reasons and (other := restarted_with(spec, self._replaced)):
+            after.spec.restarted = before.generation + 1
+            reasons.append(f"restarted with {other}, which it depends on")
+        if reasons:
+            self._replaced.add(name)
+        replaced = 0
+        if reasons or before.removing:
+            if before.removing or is_job(spec) or is_job(before.spec):
+                after.generation += 1
+                after.ClearField("rollout")
+                after.ClearField("traffic")
+            else:
+                start_rollout(before, after, reasons, self.now_unix_ms, together=len(self.app.services))
+            replaced = min(self._count(before.spec), self._count(spec))
+        settle_vip(self.store, self.leases, self.builder, after)
+        self.ports.want(after)
+        change = self.reply.changes.add(
+            service=name,
+            action=Change.UNCHANGED,
+            replicas_before=self._count(before.spec),
+            replicas_after=self._count(spec),
+            tasks_replaced=replaced,
+            reasons=[*reasons, *quiet_reasons],
+        )
+        if before.removing:
+            change.action = Change.CREATE
+            change.reasons[:] = ["it was being removed"]
+        elif reasons or quiet_reasons:
+            change.action = Change.UPDATE
+        elif before.spec.replicas != spec.replicas:
+            change.action = Change.SCALE
+        if reasons or after != before:
+            after.deployed = self.stored_app.generation
+            self.builder.update(after)
+
+    def _count(self, spec: objects.ServiceSpec) -> int:
+        """How many tasks the service has, with the hosts as they are."""
+        if not follows_hosts(spec):
+            return spec.replicas  # as of most, without a copy of it
+        return len(slots_of(objects.Service(spec=spec), self.nodes))
+
+    def _labels(self, name: str) -> Mapping[str, str]:
+        return self.app.service_labels[name].values if name in self.app.service_labels else {}
+
+    def _digest(self, spec: objects.ServiceSpec, before: objects.Service | None) -> str:
+        """The content that the image's name stands for now; what it stood for before where it is not known."""
+        image = self._find_image(spec.container.image)
+        if image is not None:
+            return image.manifest_digest
+        if before is not None and before.spec.container.image == spec.container.image:
+            return before.image_digest
+        return ""
+
+
+def _set_labels(meta: objects.Meta, labels: Mapping[str, str]) -> None:
+    meta.labels.clear()
+    meta.labels.update(labels)
+
+
+def _short(digest: str) -> str:
+    return digest.removeprefix("sha256:")[:12] or "none"

@@ -1,0 +1,97 @@
+"""Ports of which any of a range will do: "8000-8009:80". A service keeps the one that it has. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.host_listeners import listener_at
+from daemon.state.leases import HostPort, clash, host_port, port_of_lease
+from daemon.state.network_grants import PortGrants
+from daemon.state.tenants import isolated_tenant
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+
+def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
+    """The app with a port in place of each range; itself where it has none. Raises Refused (EXHAUSTED)."""
+    if not any(port.published_last for spec in app.services.values() for port in spec.ports):
+        return app
+    settled = control.AppSpec()
+    settled.CopyFrom(app)
+    known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
+    own = {service.meta.id for service in known.values()}
+    taken: dict[tuple[str, int], list[HostPort]] = {}
+    nodes, grants = list(store.table(objects.Node)), PortGrants(store, tenant)
+    for held in (*_said(settled), *_taken(store, own)):
+        taken.setdefault(held[:2], []).append(held)
+    # What services have already comes first, so that no other one is given it.
+    for again in (True, False):
+        for name in sorted(settled.services):
+            before = known[name].spec.ports if again and name in known else ()
+            for port in settled.services[name].ports:
+                if port.published_last:
+                    choices = grants.choices(port)
+                    had = [each.published for each in before if _is_like(each, port, choices)]
+                    _settle(port, grants.allowed(port.protocol, [had] if again else choices), taken, nodes, again)
+    for name in sorted(settled.services):
+        for port in settled.services[name].ports:
+            if port.published_last:
+                raise Refused(
+                    f"service {name}: none of the ports {port.published} to {port.published_last} is free for port "
+                    f"{port.target}/{port.protocol}; choose others{_of_tenant(store, tenant)}",
+                    Kind.EXHAUSTED,
+                )
+    return settled
+
+
+def _of_tenant(store: Store, name: str) -> str:
+    tenant = isolated_tenant(store, name)
+    return "" if tenant is None else f" (ports of tenant {name}: {', '.join(tenant.port_ranges) or 'none'})"
+
+
+def chosen_ports(asked: control.AppSpec, settled: control.AppSpec) -> Iterator[str]:
+    """What to tell of it."""
+    for name in sorted(asked.services):
+        for before, port in zip(asked.services[name].ports, settled.services[name].ports, strict=True):
+            if before.published_last:
+                at = f" at {port.host_ip}" if port.host_ip else ""
+                yield f"service {name}: its port {port.target}/{port.protocol} is published as {port.published}{at}"
+
+
+def _settle(
+    port: objects.PortSpec,
+    numbers: Iterable[int],
+    taken: dict[tuple[str, int], list[HostPort]],
+    nodes: list[objects.Node],
+    again: bool,
+) -> None:
+    """`again`: `numbers` are ports that it has already."""
+    for number in numbers:
+        wanted = (port.protocol, number, port.host_ip)
+        if any(clash(wanted, other) for other in taken.get(wanted[:2], ())):
+            continue
+        if again or not any(listener_at(node, wanted) for node in nodes):
+            port.published = number
+            port.ClearField("published_last")
+            taken.setdefault(wanted[:2], []).append(wanted)
+            return
+
+
+def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
+    same = (before.protocol, before.target, before.host_ip) == (port.protocol, port.target, port.host_ip)
+    return same and any(before.published in each for each in choices)
+
+
+def _said(app: control.AppSpec) -> Iterator[HostPort]:
+    """Ports of which no other will do."""
+    for spec in app.services.values():
+        yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)
+
+
+def _taken(store: Store, own: set[str]) -> Iterator[HostPort]:
+    """By services of other apps."""
+    for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
+        if lease.holder_id not in own:
+            yield port_of_lease(lease.meta.name).port

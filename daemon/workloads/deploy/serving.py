@@ -1,0 +1,101 @@
+"""Decides whether the hosts serve an app's routes and ports as they were deployed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from daemon.node.host.conditions import PROXY
+from daemon.state.cluster_addresses import proxy_fails
+from daemon.state.routes import has_routes, serves_ingress
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.faults_pb2 import CheckServingReply, PlannerFault
+from proto.http_pb2 import Certificate
+from proto.rules.faults import fault_message
+from raft.store import Store
+from raft.view import whole
+from spec.http.routes import CLUSTER_ISSUER
+from spec.http.service import INGRESS_LABEL
+from spec.words import names_text
+
+
+def needs_other_hosts(service: objects.Service) -> bool:
+    """Whether hosts without a task of the service must apply something before it works."""
+    spec = service.spec
+    published = any(port.published for port in spec.ports)
+    return published or spec.HasField("http") or spec.HasField("policy") or spec.HasField("export")
+
+
+def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
+    """Whether a fault is in the app of these services, or in a policy that closes one of them because it fails."""
+    own = [each for each in services if tenant_of(each) == fault.meta.tenant]
+    if (policy := store.get(objects.Policy, fault.subject_id)) is None:
+        return any(each.app == fault.app for each in own)
+    selects = policy.selects
+    return not policy.dry_run and any(
+        selects.app in ("", each.app)
+        and selects.service in ("", each.meta.name)
+        and all(each.meta.labels.get(name) == value for name, value in selects.labels.items())
+        for each in own
+    )
+
+
+def missing_certificates(store: Store, services: Iterable[objects.Service]) -> Iterator[tuple[str, str]]:
+    """Yields each host name that has no certificate yet, with its issuer."""
+    for route in (route for service in services for route in service.spec.http.routes if route.tls.issuer):
+        for host in route.hosts:
+            if not (whole(store).table(Certificate).unique("name", host) or Certificate()).chain_pem:
+                yield host, route.tls.issuer
+
+
+def awaits_own_certificate(store: Store, services: Iterable[objects.Service]) -> bool:
+    """The cluster issues its own within a moment. An ACME server may take hours, so nobody waits for it."""
+    return any(issuer == CLUSTER_ISSUER for _, issuer in missing_certificates(store, services))
+
+
+def judge_serving(
+    store: Store, services: Sequence[objects.Service], faults: Collection[PlannerFault], confirmed: Collection[str]
+) -> CheckServingReply:
+    """`confirmed` has the ids of the nodes that have applied the app. One host that lags or fails is only a warning."""
+    reply = CheckServingReply(state=CheckServingReply.STATE_SERVED)
+    for fault in faults:
+        (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
+    if reply.errors:
+        reply.state = CheckServingReply.STATE_FAILED
+    elif any(map(needs_other_hosts, services)):
+        _judge_hosts(store, services, confirmed, reply)
+    return reply
+
+
+def _judge_hosts(
+    store: Store, services: Sequence[objects.Service], confirmed: Collection[str], reply: CheckServingReply
+) -> None:
+    routed = any(map(has_routes, services))
+    up = [node for node in whole(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
+    able = [node for node in up if serves_ingress(node) or not routed]
+    broken = [node for node in able if routed and proxy_fails(node) and node.meta.id in confirmed]
+    lagging = [node.meta.name for node in up if node.meta.id not in confirmed]
+    notes = []
+    if broken:
+        notes.append(_proxy_failure(store, broken))
+    if lagging:
+        notes.append(f"{names_text(sorted(lagging), 'hosts')} did not confirm the app's routes and ports")
+    if len(broken) == len(able):
+        reply.state = CheckServingReply.STATE_FAILED
+        none = f"no host that is up serves routes: each has the label {INGRESS_LABEL}=false"
+        reply.errors.append(notes[0] if broken else none)
+    elif sum(node.meta.id in confirmed for node in able) == len(broken):
+        reply.state = CheckServingReply.STATE_WAITING
+        reply.errors.extend(notes)
+    else:
+        reply.warnings.extend(notes)
+    if hosts := sorted({host for host, _ in missing_certificates(store, services)}):
+        reply.warnings.append(f"there is no certificate for {names_text(hosts, 'names')} yet; see `fairway route ls`")
+
+
+def _proxy_failure(store: Store, nodes: Sequence[objects.Node]) -> str:
+    shown = store.get(objects.Node, nodes[0].meta.id) or objects.Node()  # a tenant does not see its conditions
+    why = next(
+        (each.message for each in shown.conditions if each.kind == PROXY), "an admin's `fairway doctor` says why"
+    )
+    return f"the proxy does not work on {names_text(sorted(node.meta.name for node in nodes), 'hosts')}: {why}"

@@ -1,0 +1,134 @@
+"""What a deploy settles in the specs before it compares them: replicas, links, init images, shared networks. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from copy import deepcopy
+
+from google.protobuf.message import Message
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.images import Scopes, find_image
+from daemon.workloads.deploy.zones import settle_slots
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.tenants import PROCESSES_DEFAULT
+
+_NUMBER = re.compile(r"[-_.][0-9]+$")
+# Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
+SETTLED_FIELDS = (
+    "external_networks",
+    "external_volumes",
+    "restarted",
+    "container.init_tasks.image_digest",
+    "zones.slots",
+)
+
+
+def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
+    """Without what a client has put into SETTLED_FIELDS; itself where that is nothing."""
+    if not any(_settled_fields(app)):
+        return app
+    cleared = control.AppSpec()
+    cleared.CopyFrom(app)
+    for message, name in list(_settled_fields(cleared)):
+        message.ClearField(name)
+    return cleared
+
+
+def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
+    """Those that are set, each with the message that has it."""
+    for *steps, name in (path.split(".") for path in SETTLED_FIELDS):
+        messages: list[Message] = list(app.services.values())
+        for step in steps:
+            values = (getattr(message, step) for message in messages)
+            messages = [each for value in values for each in ([value] if isinstance(value, Message) else value)]
+        yield from ((message, name) for message in messages if getattr(message, name))
+
+
+def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
+    """What the file says of the number is where a service begins that is scaled by its load (0: it says nothing). One
+    that is there and is scaled keeps the tasks that it has. Changes `spec` in place."""
+    if not spec.HasField("autoscale"):
+        return
+    wanted = spec.replicas
+    if before is not None and not before.removing and (before.spec.HasField("autoscale") or not wanted):
+        wanted = before.spec.replicas
+    spec.replicas = min(max(wanted, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
+
+
+def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
+    """The app without what only the leader may fill in, and with the numbers of tasks and the limits that its
+    services are to have; itself where there is nothing to settle."""
+    app = _with_default_limits(store, _without_settled_fields(app), tenant)
+    if not any(spec.HasField("autoscale") or spec.zones.counts for spec in app.services.values()):
+        return app
+    known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
+    settled = control.AppSpec()
+    settled.CopyFrom(app)
+    for name in sorted(settled.services):
+        settle_replicas(known.get(name), settled.services[name])
+        settle_slots(store, name, known.get(name), settled.services[name])
+    return settled
+
+
+def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
+    """A default is never below what the service reserves, which would make it invalid."""
+    tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
+    cpu, memory = tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes
+    processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0
+    if not (cpu or memory or processes):
+        return app
+    limited = deepcopy(app)
+    for resources in (spec.resources for spec in limited.services.values()):
+        if cpu and not resources.cpu_limit_millis:
+            resources.cpu_limit_millis = max(cpu, resources.cpu_reserved_millis)
+        if memory and not resources.memory_limit_bytes:
+            resources.memory_limit_bytes = max(memory, resources.memory_reserved_bytes)
+        resources.pids_limit = resources.pids_limit or processes
+    return limited
+
+
+def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:
+    """`external_links` name containers of other apps as Docker calls them; from here on their services.
+    Changes the specs in place. Raises Refused (NOT_FOUND)."""
+    for name in sorted(app.services):
+        for link in app.services[name].links:
+            if link.external:
+                link.service, link.external = _linked_service(store, tenant, name, link.service), False
+
+
+def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:
+    """SERVICE.APP"""
+    wanted = _NUMBER.sub("", container)
+    for service in store.table(objects.Service):
+        names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
+        if service.meta.tenant == tenant and (service.spec.container_name == container or wanted in names):
+            return f"{service.meta.name}.{service.app}"
+    raise Refused(
+        f"service {name}: external_links names {container!r}, and no service of another app has that container_name; "
+        "deploy that app first, or name it as APP-SERVICE-1",
+        Kind.NOT_FOUND,
+    )
+
+
+def settle_init_images(
+    store: Store, scopes: Scopes, container: objects.ContainerSpec, before: objects.ContainerSpec | None
+) -> None:
+    """Notes in place what the images' names stand for now; where that is not known, what they stood for before."""
+    known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
+    for init in container.init_tasks:
+        if not init.image:
+            continue
+        image = find_image(store, scopes, init.image)
+        init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
+
+
+def settle_network_sharing(app: control.AppSpec) -> None:
+    """Notes in the specs, in place, whose network others share: what listens on its ports may be theirs, and they start
+    after it."""
+    owners = {spec.container.network_of for spec in app.services.values()}
+    for name in app.services:
+        app.services[name].container.network_shared = name in owners

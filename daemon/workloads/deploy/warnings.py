@@ -1,0 +1,134 @@
+"""What a deploy says though it goes ahead: why tasks may stay pending, or surprise. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.state import constraints
+from daemon.state.budget import bounded, budget_text, required_slots
+from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.tasks import named_volumes
+from daemon.state.voters import few_voters_warning
+from daemon.workloads.deploy.external_addresses import floating_warnings
+from daemon.workloads.deploy.implied_permissions import implied_warnings
+from daemon.workloads.deploy.permission_checks import permission_warnings, unlimited_warnings
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.app import DEFAULT_TENANT
+from spec.volumes.storage import MEMORY, fails_over
+from spec.words import bytes_text, cpu_text, names_text
+
+SERVICES_SHOWN_MAX = 6
+
+
+def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
+    """Sorted by service; what is the same for most of them is said once, at the end."""
+    found: list[str] = []
+    for name in sorted(app.services):
+        found += [f"service {name}: {words}" for words in _of_service(store, app, name)]
+    if len(store.table(objects.Node)) > 1 and any(spec.container.mounts for spec in app.services.values()):
+        found += _of_new_volumes(store, app, changed=False)
+        found += _of_new_volumes(store, app, changed=True)
+    return [*found, *_of_failover(store, app)]
+
+
+def _of_failover(store: Store, app: control.AppSpec) -> Iterator[str]:
+    names = sorted(name for name, each in app.volumes.items() if fails_over(each.storage))
+    if names and (warning := few_voters_warning({node.meta.id: node for node in store.table(objects.Node)})):
+        yield f"{'volume' if len(names) == 1 else 'volumes'} {names_text(names, 'volumes')}: {warning}"
+
+
+def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
+    """Of services whose volumes this deploy creates; later ones need not repeat it. `changed`: of those whose volumes
+    can all be made again as they began until something in them has changed."""
+    tenant = app.tenant or DEFAULT_TENANT
+    mobile = {name for name, each in app.volumes.items() if fails_over(each.storage) or each.storage.driver == MEMORY}
+    named = {
+        name: [
+            each
+            for each in named_volumes(spec)
+            if volume_of(store, tenant, app.name, spec, each) is None and each not in mobile
+        ]
+        for name, spec in sorted(app.services.items())
+        if not follows_hosts(spec)
+    }
+    bound = {name: volumes for name, volumes in named.items() if volumes and _remade(app.services[name]) == changed}
+    if not bound:
+        return
+    services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in bound.items()]
+    if len(services) > SERVICES_SHOWN_MAX:
+        services[SERVICES_SHOWN_MAX:] = [f"and {len(services) - SERVICES_SHOWN_MAX} more"]
+    yield (
+        f"tasks that keep data in volumes stay on the host that has them, also when it is down"
+        f"{', once they have changed something in them' if changed else ''}: {', '.join(services)}"
+    )
+
+
+def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    spec = app.services[name]
+    yield from floating_warnings(store, app, name)
+    nodes = list(store.table(objects.Node)) if spec.HasField("resources") or spec.constraints else []
+    memory_bytes = max((node.description.memory_bytes for node in nodes), default=0)
+    cpu_millis = max((node.description.cpu_millis for node in nodes), default=0)
+    if spec.resources.memory_reserved_bytes > memory_bytes:
+        yield (
+            f"it reserves {bytes_text(spec.resources.memory_reserved_bytes)} of memory, and no host has more "
+            f"than {bytes_text(memory_bytes)}"
+        )
+    if spec.resources.cpu_reserved_millis > cpu_millis:
+        yield (
+            f"it reserves {cpu_text(spec.resources.cpu_reserved_millis)}, and no host has more "
+            f"than {cpu_text(cpu_millis)}"
+        )
+    wanted = constraints.parse_all(spec.constraints)
+    if wanted and not any(constraints.first_refusal(wanted, node) is None for node in nodes):
+        yield f"no host matches {' and '.join(str(constraint) for constraint in wanted)}"
+    if unnamed := _without_a_name(spec):
+        yield (
+            f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
+            "its task moves to another host: give the volume a name to keep it"
+        )
+    if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
+        yield "its network policy does not apply to its routes; limit their clients with allow_from"
+    yield from permission_warnings(spec)
+    yield from unlimited_warnings(store, app, name)
+    yield from implied_warnings(store, app, name)
+    yield from _of_budget(spec)
+    yield from _of_dependencies(app, spec)
+
+
+def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
+    if is_job(spec):
+        return []
+    kind = objects.Mount.KIND_VOLUME
+    return sorted(mount.target for mount in spec.container.mounts if mount.kind == kind and not mount.source)
+
+
+def _remade(spec: objects.ServiceSpec) -> bool:
+    """Whether all of its volumes can be made again as they began."""
+    named = [each for each in spec.container.mounts if each.kind == objects.Mount.KIND_VOLUME and each.source]
+    return all(mount.HasField("shipped") for mount in named)
+
+
+def _of_dependencies(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
+    for dependency in spec.depends_on:
+        other = app.services[dependency.service]
+        if (
+            dependency.condition == objects.Dependency.CONDITION_COMPLETED
+            and other.restart.condition == objects.RestartPolicy.CONDITION_ANY
+        ):
+            yield (
+                f"it waits until {dependency.service} has completed, which is started again each time it ends: "
+                "give that one `restart: on-failure`"
+            )
+
+
+def _of_budget(spec: objects.ServiceSpec) -> Iterator[str]:
+    if not bounded(spec) or follows_hosts(spec) or not spec.replicas:
+        return
+    if required_slots(spec.disruption_budget, spec.replicas) >= spec.replicas:
+        yield (
+            f"its disruption budget ({budget_text(spec.disruption_budget)} of {spec.replicas} tasks) allows no task to "
+            "be missing: a drain waits for good where a task cannot be replaced first"
+        )

@@ -1,0 +1,80 @@
+"""What a deploy settles and checks of services that name zones, or keep their tasks in one that is cut off. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.level import require_level
+from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.services import volume_of
+from daemon.state.tasks import age_key, named_volumes, wanted
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from spec.volumes.storage import fails_over
+from spec.zones import is_kept
+
+
+def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list[str]:
+    """From slot 1 on. A slot stays in the zone that it had `before`, as long as that has room."""
+    room, zones = Counter(counts), []
+    for slot in range(1, sum(counts.values()) + 1):
+        zone = before.get(slot, "")
+        zones.append(zone if room[zone] > 0 else "")
+        room[zones[-1]] -= 1
+    free = (zone for zone in sorted(counts) for _ in range(room[zone]))
+    return [zone or next(free) for zone in zones]
+
+
+def settle_slots(store: Store, name: str, before: objects.Service | None, spec: objects.ServiceSpec) -> None:
+    """Changes `spec` in place. Raises Refused where a slot would have to leave its data behind."""
+    if not spec.zones.counts:
+        return
+    was = _zones_now(store, before) if before is not None and not before.removing else {}
+    spec.zones.slots[:] = zones_of_slots(spec.zones.counts, was)
+    if spec.HasField("stateful") and named_volumes(spec):
+        for slot, zone in enumerate(spec.zones.slots, 1):
+            if was.get(slot, zone) != zone:
+                raise Refused(
+                    f"service {name}: replicas_per_zone would move {name}.{slot} from {was[slot]} to {zone}, away from "
+                    "its volumes. A stateful service loses its highest numbers first: lower those, then add the others",
+                    Kind.NOT_POSSIBLE,
+                )
+
+
+def _zones_now(store: Store, service: objects.Service) -> dict[int, str]:
+    if service.spec.zones.slots:
+        return dict(enumerate(service.spec.zones.slots, 1))
+    tasks = sorted(filter(wanted, store.table(objects.Task).by("service", service.meta.id)), key=age_key)
+    hosts = ((task.slot, store.get(objects.Node, task.node_id)) for task in tasks)
+    return {slot: zone for slot, node in hosts if node is not None and (zone := node.meta.labels.get(ZONE_LABEL))}
+
+
+def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
+    """After external volumes are settled. Raises Refused."""
+    for name in sorted(app.services):
+        spec = app.services[name]
+        if spec.on_disconnect or spec.zones.counts:
+            require_level(store, SITES_LEVEL, "on_disconnect and replicas_per_zone")
+        for volume in named_volumes(spec) if is_kept(spec) else ():
+            stored = volume_of(store, tenant, app.name, spec, volume)
+            said = app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
+            if said is not None and fails_over(said.storage):
+                raise Refused(
+                    f"service {name}: on_disconnect cannot be keep with volume {volume}, which another host takes over "
+                    "when its lease runs out. Use a volume without copies that is not from a CSI driver"
+                )
+
+
+def zone_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
+    asked = [
+        (name, app.services[name].zones.counts) for name in sorted(app.services) if app.services[name].zones.counts
+    ]
+    known = {node.meta.labels.get(ZONE_LABEL) for node in store.table(objects.Node)} if asked else set()
+    for name, counts in asked:
+        for zone in sorted(counts.keys() - known):
+            if counts[zone]:
+                yield f"service {name}: no host has the label zone={zone}, so its replicas there stay pending"

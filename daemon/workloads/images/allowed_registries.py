@@ -1,0 +1,47 @@
+"""The registries that an admin has limited a tenant to. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.tenants import grant_hint, isolated_tenant
+from proto import objects_pb2 as objects
+from raft.store import Store
+from runtime.registry.address import parse_name
+from spec.registries import LOCAL_REGISTRY, registry_name
+
+
+def repository_of(name: str) -> str:
+    """redis:7 -> docker.io/library/redis. Raises InvalidRequest."""
+    parts = parse_name(name)
+    return f"{parts.registry}/{parts.repository}"
+
+
+def origin_of(image: objects.Image) -> str:
+    """The repository that it was pulled from, whatever it is called now; LOCAL_REGISTRY if it was loaded."""
+    return image.origin or (repository_of(image.meta.name) if image.pulled_unix_ms else LOCAL_REGISTRY)
+
+
+def allows(store: Store, tenant: str, origin: str) -> bool:
+    stored = isolated_tenant(store, tenant)
+    if stored is None or not stored.registries:
+        return True
+    return any(_canonical(origin).startswith(_canonical(entry)) for entry in stored.registries)
+
+
+def check_origin(store: Store, tenant: str, what: str, origin: str) -> None:
+    """`what`: the image in words. Raises Refused."""
+    stored = isolated_tenant(store, tenant)
+    if stored is None or allows(store, tenant, origin):
+        return
+    source = "is loaded or built, not pulled" if origin == LOCAL_REGISTRY else f"comes from {origin}"
+    raise Refused(
+        f"{what} {source}, and tenant {tenant} may only use images from {', '.join(stored.registries)}; "
+        f"{grant_hint(tenant, 'registry', origin)}",
+        Kind.NOT_POSSIBLE,
+    )
+
+
+def _canonical(place: str) -> str:
+    """Ends with a slash, so that ghcr.io/acme covers neither ghcr.io/acme-labs nor ghcr.io.example."""
+    host, _, path = f"{place}/".partition("/")
+    return f"{registry_name(host.lower().removesuffix(':443'))}/{path}"

@@ -1,0 +1,101 @@
+"""Gives blobs to other hosts: a few transfers at a time, and no faster than the configuration allows. Images are for
+every host, files of projects only for those that may read them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+
+import trio
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.rpc.service import Send
+from daemon.node.runtime_failures import refused
+from proto import host_pb2 as host
+from runtime.errors import RuntimeFailure
+from runtime.images.store import ImageStore
+
+SENDS_AT_ONCE_MAX = 8
+SENDS_WAITING_MAX = 64
+TURN_WAIT_S_MAX = 5.0  # who waited so long is told to look elsewhere
+DIGESTS_ASKED_MAX = 1_000
+TASK_NEWS_S_MAX = 5.0  # a host may have heard of its task before this one
+TASK_LOOK_S = 0.1
+
+
+class Bandwidth:
+    """Lets so many bytes pass a second, in the order in which they come; 0: all at once."""
+
+    def __init__(self, bytes_per_second: int) -> None:
+        self._bytes_per_second = bytes_per_second
+        self._free_at_s = 0.0
+
+    async def passed(self, count: int) -> None:
+        """Returns when `count` further bytes may be sent."""
+        if not self._bytes_per_second:
+            return
+        begin_s = max(trio.current_time(), self._free_at_s)
+        self._free_at_s = begin_s + count / self._bytes_per_second
+        await trio.sleep_until(begin_s)
+
+
+class BlobSending:
+    """Lives as long as the daemon."""
+
+    def __init__(self, images: ImageStore, bytes_per_second_max: int, may_read: Callable[[str, str], bool]) -> None:
+        """`may_read(node id, manifest digest)`: whether a host may have these project files."""
+        self._images = images
+        self._may_read = may_read
+        self._bandwidth = Bandwidth(bytes_per_second_max)
+        self._turns = trio.Semaphore(SENDS_AT_ONCE_MAX)
+
+    async def find(self, request: host.FindBlobsRequest, reader: str) -> host.FindBlobsReply:
+        """Which blobs are here that the host `reader` may read. Raises Refused."""
+        if len(request.digests) > DIGESTS_ASKED_MAX:
+            raise Refused(f"more than {DIGESTS_ASKED_MAX} blobs are asked for at once")
+        try:
+            found = await self._images.held(request.digests)
+        except RuntimeFailure as error:
+            raise refused(error) from error
+        busy = SENDS_AT_ONCE_MAX - self._turns.value + self._turns.statistics().tasks_waiting
+        held = [digest for digest, files in found.items() if not files or self._may_read(reader, files)]
+        return host.FindBlobsReply(held=held, sending=busy)
+
+    async def send(self, request: host.ReadBlobRequest, reader: str, send: Send) -> None:
+        """A blob from an offset on. Raises Refused; EXHAUSTED where too many others read, DENIED where the host
+        `reader` may not have it."""
+        try:
+            await self._check(request.digest, reader)
+            async with (
+                self._turn(),
+                contextlib.aclosing(self._images.read_blob(request.digest, request.offset_bytes)) as chunks,
+            ):
+                async for data in chunks:
+                    await self._bandwidth.passed(len(data))
+                    await send(host.ReadBlobReply(data=data))
+        except RuntimeFailure as error:
+            raise refused(error) from error
+
+    async def _check(self, digest: str, reader: str) -> None:
+        files = (await self._images.held([digest])).get(digest)
+        if not files:
+            return
+        news_by_s = trio.current_time() + TASK_NEWS_S_MAX
+        while not self._may_read(reader, files):
+            if trio.current_time() >= news_by_s:
+                raise Refused("these are files of a project, and no task of the calling host mounts them", Kind.DENIED)
+            await trio.sleep(TASK_LOOK_S)
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        busy = Refused("this host sends as many blobs as it does at a time", Kind.EXHAUSTED)
+        if self._turns.statistics().tasks_waiting >= SENDS_WAITING_MAX:
+            raise busy
+        with trio.move_on_after(TURN_WAIT_S_MAX) as waiting:
+            await self._turns.acquire()
+        if waiting.cancelled_caught:
+            raise busy
+        try:
+            yield
+        finally:
+            self._turns.release()

@@ -1,0 +1,120 @@
+"""The leader pulls what services wait for: carries out daemon/workloads/images/missing/plan.py."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.writer import Plan
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import new_id
+from daemon.state.images import Importer
+from daemon.state.usage import check_quota
+from daemon.workloads.images.missing.plan import AGAIN_S_MAX, Try, next_due, settings_version, wanted_images
+from daemon.workloads.images.pulls import ImagePulls, Progress
+from proto import objects_pb2 as objects
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 2.0  # for what other tenants want, while a pull goes on
+
+R = TypeVar("R")
+
+
+@dataclass
+class _Queue:
+    """Of one tenant or app, whose images are pulled one after the other."""
+
+    settings: object
+    tries: dict[str, Try] = field(default_factory=dict)
+
+
+class WantedPulls:
+    """Runs on the leader (daemon/leader/leadership.py)."""
+
+    def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
+        self._voter = voter
+        self._pulls = pulls
+        self._queues: dict[Importer, _Queue] = {}
+        self._busy: set[Importer] = set()
+        self._ended = trio.Event()
+
+    async def work(self) -> float:
+        """Pulls the images that are due; seconds until the next look."""
+        self._busy.clear()
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._ended = trio.Event()
+                wait_s = self._start_due(nursery)
+                if not self._busy:
+                    return wait_s
+                with trio.move_on_after(LOOK_S):
+                    await self._ended.wait()
+
+    def _start_due(self, nursery: trio.Nursery) -> float:
+        store, waits_s = self._voter.store, []
+        wanted = wanted_images(store)
+        self._queues = {importer: queue for importer, queue in self._queues.items() if importer in wanted}
+        for importer, names in wanted.items():
+            if importer in self._busy:
+                continue
+            settings = settings_version(store, importer.tenant)
+            queue = self._queues.get(importer)
+            if queue is None or queue.settings != settings:  # what was refused may be let in now
+                queue = self._queues[importer] = _Queue(settings)
+            queue.tries = {name: before for name, before in queue.tries.items() if name in names}
+            name, wait_s = next_due(names, queue.tries, trio.current_time())
+            if name is None:
+                waits_s.append(wait_s)
+            else:
+                self._busy.add(importer)
+                nursery.start_soon(self._pull, importer, queue, name)
+        return min(waits_s, default=AGAIN_S_MAX)
+
+    async def _pull(self, importer: Importer, queue: _Queue, name: str) -> None:
+        before = queue.tries.get(name)
+        queue.tries[name] = attempt = Try.after(before, trio.current_time(), "")
+        try:
+            await self._pulls.pull(importer, _LeaderWrites(self._voter, importer, name), name, False, Progress())
+        except Refused as error:
+            attempt.failure = error.message
+            if before is None or before.failure != error.message:
+                logger.warning("image %s of tenant %s cannot be pulled: %s", name, importer.tenant, error.message)
+        except Exception:  # must not end the pulls of other tenants
+            logger.exception("the pull of image %s for tenant %s has failed", name, importer.tenant)
+        attempt.next_s = trio.current_time() + attempt.wait_s
+        self._busy.discard(importer)
+        self._ended.set()
+
+
+@dataclass(frozen=True)
+class _LeaderWrites:
+    voter: VoterContext
+    importer: Importer
+    name: str
+
+    async def commit(self, plan: Plan[R]) -> tuple[R, int]:
+        return await self.voter.leading().writer.commit(partial(self._checked, plan), "leader")
+
+    async def dry_run(self, plan: Plan[R]) -> R:
+        return self._checked(plan, self.voter.store, clock.unix_ms(), new_id)[1]
+
+    def _checked(
+        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
+    ) -> tuple[TransactionBuilder, R]:
+        # Meanwhile the image may have been loaded, or its tenant removed or isolated.
+        if self.name not in wanted_images(store).get(self.importer, ()):
+            raise Refused("no service waits for it now", Kind.CONFLICT)
+        builder, value = plan(store, now_unix_ms, make_id)
+        if owner := store.table(objects.Tenant).unique("name", self.importer.owner):
+            check_quota(store, owner, list(builder.changes(store.get)))
+        return builder, value

@@ -1,0 +1,286 @@
+"""The cluster's images as operators change them: loaded, pulled, named anew, removed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from copy import deepcopy
+from dataclasses import dataclass
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.images import (
+    SHARED,
+    ImageScope,
+    Importer,
+    image_named,
+    images_in_use,
+    scope_of,
+    scopes_for,
+    shipped_digests,
+    unneeded,
+)
+from daemon.state.tenants import tenant_of
+from daemon.workloads.images.allowed_registries import check_origin, origin_of
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.formats import shipped_files
+from proto.formats.shipped_files import is_project_files
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import nameable, whole
+from runtime.errors import InvalidRequest
+from runtime.images.names import normalise_reference, with_digest
+from runtime.model import LoadedImage
+
+NAMES_MAX = 2_000  # of one tenant, for limited callers: every host is told of every image
+DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
+
+NewId = Callable[[], str]
+
+
+@dataclass(frozen=True)
+class Arrived:
+    """An image that the leader holds now."""
+
+    image: LoadedImage
+    index_digest: str = ""  # that its registry has it by
+    pulled_unix_ms: int = 0
+
+
+def plan_arrival(
+    store: Store,
+    importer: Importer,
+    arrived: Iterable[Arrived],
+    node_id: str,
+    new_id: NewId,
+    *,
+    replace_apps: bool = True,
+) -> tuple[TransactionBuilder, list[objects.Image]]:
+    """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
+    the whole tenant takes the place of those that apps have of this name. Raises Refused."""
+    naming = _Naming(store, importer, new_id, replace_apps)
+    stored = []
+    for each in {each.image.name: each for each in arrived}.values():
+        image = each.image
+        content = objects.Image(
+            meta=objects.Meta(name=image.name),
+            manifest_digest=image.manifest_digest,
+            config_digest=image.config_digest,
+            architecture=image.architecture,
+            operating_system=image.operating_system,
+            size_bytes=image.size_bytes,
+            node_ids=[node_id],
+            index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
+            pulled_unix_ms=each.pulled_unix_ms,
+        )
+        stored.append(naming.give(image.name, content))
+    return naming.finish(), stored
+
+
+def plan_name(
+    store: Store, importer: Importer, image: objects.Image, name: str, new_id: NewId
+) -> tuple[TransactionBuilder, objects.Image]:
+    """A further name for an image. Raises Refused."""
+    naming = _Naming(store, importer, new_id, replace_apps=True)
+    named = naming.give(name, image)
+    return naming.finish(), named
+
+
+class _Naming:
+    """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, one of its
+    revisions or a task is made of it."""
+
+    def __init__(self, store: Store, importer: Importer, new_id: NewId, replace_apps: bool) -> None:
+        self._store = store
+        self._importer = importer
+        self._new_id = new_id
+        self._replace_apps = replace_apps
+        self._builder = TransactionBuilder()
+        self._given: set[tuple[ImageScope, str]] = set()  # with the manifest digest
+        self._displaced: dict[str, objects.Image] = {}  # by id
+        self._created = 0
+
+    def give(self, name: str, content: objects.Image) -> objects.Image:
+        importer, scopes = self._importer, self._importer.scopes
+        if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
+            _check_project_files(name, content)
+            self._builder.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
+            if importer.limited and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
+                scopes = (ImageScope(importer.tenant),)
+        else:
+            check_origin(self._store, importer.tenant, f"image {content.meta.name}", origin_of(content))
+            if self._replace_apps and not scopes[0].app:
+                self._remove_from_apps(name)
+        named = [self._put(scope, name, content) for scope in scopes]
+        return named[0]
+
+    def finish(self) -> TransactionBuilder:
+        in_use = images_in_use(self._store) if self._displaced else set()
+        for image in self._displaced.values():
+            key = scope_of(image), image.manifest_digest
+            named = key in self._given or not _names_of(self._store, image) <= self._displaced.keys()
+            if key in in_use and not named:
+                self._put(scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False)
+        if self._importer.limited and self._created:
+            owner = self._importer.owner
+            if self._created + sum(tenant_of(each) == owner for each in self._store.table(objects.Image)) > NAMES_MAX:
+                raise Refused(
+                    f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
+                )
+        return self._builder
+
+    def _put(self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True) -> objects.Image:
+        known = image_named(self._store, scope, name)
+        after = deepcopy(content)
+        after.app, after.unused_since_unix_ms = scope.app, 0
+        self._given.add((scope, content.manifest_digest))
+        if scope != SHARED:
+            after.origin = origin_of(content)
+            self._builder.needs(ACCESS_LEVEL)
+        if known is None:
+            after.meta.CopyFrom(objects.Meta(id=self._new_id(), name=name, tenant=scope.tenant, format=1))
+            self._builder.create(after)
+            self._created += 1
+            return after
+        after.meta.CopyFrom(known.meta)
+        if known.manifest_digest == after.manifest_digest:
+            after.node_ids[:] = dict.fromkeys([*known.node_ids, *content.node_ids])
+            after.unused_since_unix_ms = known.unused_since_unix_ms
+        elif displace:
+            self._displaced[known.meta.id] = known
+        if after != known:
+            self._builder.update(after)
+        return after
+
+    def _remove_from_apps(self, name: str) -> None:
+        for image in self._store.table(objects.Image):
+            if image.app and (image.meta.tenant, image.meta.name) == (self._importer.tenant, name) and "@" not in name:
+                self._builder.delete(image)
+                self._displaced[image.meta.id] = image
+
+
+def _check_project_files(name: str, content: objects.Image) -> None:
+    """Hosts go by the name when they decide who keeps and who may read an image."""
+    are_files = content.operating_system == shipped_files.OPERATING_SYSTEM
+    if not are_files or name != shipped_files.image_name(content.manifest_digest):
+        raise Refused(
+            f"{name}: names in {shipped_files.REPOSITORY} are reserved for project files, which take no other"
+        )
+
+
+def _names_of(store: Store, image: objects.Image) -> set[str]:
+    """The ids of the images in its scope that have its content."""
+    same = store.table(objects.Image).by("manifest", image.manifest_digest)
+    return {other.meta.id for other in same if scope_of(other) == scope_of(image)}
+
+
+def users_of(store: Store, image: objects.Image) -> list[str]:
+    """APP/SERVICE that are made of it, or mount its files, now."""
+    return sorted(
+        {
+            f"{service.app}/{service.meta.name}"
+            for service in store.table(objects.Service)
+            if image.manifest_digest in (service.image_digest, *shipped_digests(service.spec.container))
+            and not service.removing
+            and scope_of(image) in scopes_for(store, service)
+        }
+    )
+
+
+def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
+    """The images that a name, a digest or the beginning of one stands for. Raises Refused where there is none."""
+    try:
+        name = normalise_reference(text)
+    except InvalidRequest:
+        name = text
+    images = list(among)
+    found = [image for image in images if image.meta.name in (text, name)]
+    _, at, digest = name.partition("@")
+    if not found and at:
+        found = [image for image in images if digest in (image.manifest_digest, image.index_digest)]
+    if not found and not at and len(text) >= DIGEST_PREFIX_MIN:
+        prefix = f"sha256:{text.removeprefix('sha256:')}"
+        found = [image for image in images if image.manifest_digest.startswith(prefix)]
+    if not found:
+        raise Refused(f"there is no image {text!r}; `fairway image ls` lists them", Kind.NOT_FOUND)
+    return found
+
+
+def one_matching(among: Iterable[objects.Image], text: str) -> objects.Image:
+    """Where a tenant and its apps have images of one name, the latest. Raises Refused where there is none, or names of
+    different content."""
+    images = matching(among, text)
+    if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
+        return max(images, key=lambda image: (bool(image.app), image.meta.updated_unix_ms))
+    if len({image.manifest_digest for image in images}) == 1:
+        return images[0]
+    if len(tenants := sorted(set(map(tenant_of, images)))) > 1:
+        raise Refused(f"{text!r} is in tenants {', '.join(tenants)}: choose one with --tenant", Kind.CONFLICT)
+    names = ", ".join(sorted({image.meta.name for image in images}))
+    raise Refused(f"{text!r} may be any of {names}: say which", Kind.CONFLICT)
+
+
+def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
+    """For a debug container next to the task. Raises Refused."""
+    scopes = scopes_for(store, task)
+    usable = (image for image in store.table(objects.Image) if scope_of(image) in scopes)
+    image = one_matching((image for image in usable if not is_project_files(image.meta.name)), text)
+    check_origin(store, tenant_of(task), f"image {text}", origin_of(image))
+    return image
+
+
+def plan_tag(
+    store: Store, importer: Importer, request: control.TagImageRequest, new_id: NewId
+) -> tuple[TransactionBuilder, objects.Image]:
+    """Raises Refused."""
+    image = one_matching(nameable(store).table(objects.Image), request.image)
+    try:
+        name = normalise_reference(request.name)
+    except InvalidRequest as error:
+        raise Refused(str(error)) from error
+    if "@" in name:
+        raise Refused(f"{request.name!r} is no tag: a digest cannot be used as a tag")
+    return plan_name(store, importer, image, name, new_id)
+
+
+def plan_removal(
+    store: Store, importer: Importer, request: control.RemoveImageRequest
+) -> tuple[TransactionBuilder, list[str]]:
+    """Raises Refused."""
+    builder, found = TransactionBuilder(), matching(nameable(store).table(objects.Image), request.image)
+    removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
+    going = {image.meta.id for image in removed}
+    for image in removed:
+        if not request.force and _names_of(store, image) <= going and users_of(whole(store), image):
+            users = ", ".join(users_of(nameable(store), image)) or "services of another app or tenant"
+            raise Refused(
+                f"image {image.meta.name} is used by {users}; remove these first, or use --force", Kind.NOT_POSSIBLE
+            )
+        builder.delete(image)
+    return builder, list(dict.fromkeys(image.meta.name for image in removed))
+
+
+def _is_own(importer: Importer, image: objects.Image) -> bool:
+    return not importer.scopes[0].app or scope_of(image) in importer.scopes
+
+
+def plan_prune(
+    store: Store, importer: Importer, request: control.PruneImagesRequest, now_unix_ms: int
+) -> tuple[TransactionBuilder, control.PruneImagesReply]:
+    """Removes what nothing needs and came a while ago."""
+    builder, reply = TransactionBuilder(), control.PruneImagesReply()
+    sizes: dict[str, int] = {}
+    for image in sorted(unneeded(store), key=lambda image: image.meta.name):
+        if is_project_files(image.meta.name):
+            continue  # a deploy may be about to use them; they go by themselves
+        if not _is_own(importer, image):
+            continue
+        came_unix_ms = max(image.meta.created_unix_ms, image.pulled_unix_ms)
+        if now_unix_ms - came_unix_ms < request.unused_ms:
+            continue
+        reply.removed.append(image.meta.name)
+        sizes[image.manifest_digest] = image.size_bytes
+        if not request.plan_only:
+            builder.delete(image)
+    reply.size_bytes = sum(sizes.values())
+    return builder, reply

@@ -1,0 +1,243 @@
+"""Pulls images on the host that leads; the other hosts fetch them from it and from each other, so that a registry is
+read once."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.writer import Plan
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.registry_sealing import opened_password
+from daemon.node.runtime_failures import refused
+from daemon.state.images import SHARED, Importer, Scopes, find_image, name_on_hosts, scope_of
+from daemon.workloads.images import registries
+from daemon.workloads.images.allowed_registries import allows, check_origin, origin_of, repository_of
+from daemon.workloads.images.internal_addresses import InternalAddresses
+from daemon.workloads.images.offers import Offers
+from daemon.workloads.images.plan import Arrived, plan_arrival, plan_name
+from daemon.workloads.images.transfer_limits import PULLS, WAITING_MAX, Intake
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from runtime.errors import InvalidRequest, RuntimeFailure
+from runtime.images.manifests import Blob, host_architecture
+from runtime.images.names import normalise_reference
+from runtime.images.proof import Proof
+from runtime.images.store import ImageStore
+from runtime.model import LoadedImage
+from runtime.registry.address import Endpoint, ImageName, MayConnect, Source, parse_name
+
+if TYPE_CHECKING:
+    from runtime.registry.pull import Puller, Resolved
+
+logger = logging.getLogger(__name__)
+
+PULL_S_MAX = 4 * 3600.0
+
+R = TypeVar("R")
+
+
+class Writes(Protocol):
+    """How a pull gets into the store: through a call, or as the leader's own work."""
+
+    async def commit(self, plan: Plan[R]) -> tuple[R, int]: ...
+    async def dry_run(self, plan: Plan[R]) -> R: ...
+
+
+@dataclass
+class Progress:
+    """How far a pull has come; layers in the order of the image, known once its manifest is."""
+
+    layers: list[control.LayerProgress] = field(default_factory=list)
+    by_digest: dict[str, control.LayerProgress] = field(default_factory=dict)
+
+    def begin(self, layers: tuple[Blob, ...]) -> None:
+        for layer in layers:
+            entry = control.LayerProgress(digest=layer.digest, size_bytes=layer.size_bytes)
+            self.by_digest.setdefault(layer.digest, entry)
+        self.layers = list(self.by_digest.values())
+
+    def note(self, layer: Blob, done_bytes: int, here: bool) -> None:
+        entry = self.by_digest.get(layer.digest)
+        if entry is not None:
+            entry.done_bytes, entry.here = done_bytes, here
+
+
+@dataclass(frozen=True)
+class _Pull:
+    importer: Importer
+    writes: Writes
+    name: str
+    parts: ImageName
+    refresh: bool
+    progress: Progress
+
+
+class ImagePulls:
+    """Lives as long as the host is in the cluster; pulls only while it leads."""
+
+    def __init__(self, context: VoterContext, images: ImageStore, intake: Intake, arrived: Callable[[], None]) -> None:
+        self._context = context
+        self._images = images
+        self._arrived = arrived
+        self.intake = intake
+        self.offers = Offers(context)
+        self._locks: dict[tuple[Scopes, str], trio.Lock] = {}  # held while a name is pulled
+
+    async def pull(
+        self, importer: Importer, writes: Writes, text: str, refresh: bool, progress: Progress
+    ) -> tuple[objects.Image, bool]:
+        """The image as the importer has it now, and whether it was there already. Without `refresh` nobody is asked
+        where it has one of the name. Raises Refused."""
+        try:
+            name, parts = normalise_reference(text), parse_name(text)
+        except InvalidRequest as error:
+            raise Refused(str(error)) from error
+        store = self._context.store
+        async with self._alone(importer.scopes, name):
+            found = {each: find_image(store, importer.lookup(store, each), name) for each in importer.scopes}
+            known = next(filter(None, found.values()), None)
+            if not refresh:
+                lacking = tuple(scope for scope, image in found.items() if image is None)
+                if known is not None and not lacking:
+                    return known, True
+                importer, known = importer._replace(scopes=lacking), None
+            check_origin(store, importer.tenant, f"image {text}", repository_of(name))
+            try:
+                with trio.fail_after(PULL_S_MAX):
+                    return await self._pull(_Pull(importer, writes, name, parts, refresh, progress), known)
+            except RuntimeFailure as error:
+                raise refused(error) from error
+            except trio.TooSlowError:
+                raise Refused(f"image {text} took longer than {PULL_S_MAX / 3600:g} hours", Kind.UNAVAILABLE) from None
+
+    async def check(self, importer: Importer, registry: objects.Registry) -> None:
+        """That a registry accepts this login. Raises Refused."""
+        from runtime.registry.client import RegistryClient  # see puller
+
+        settings = registries.with_cluster_settings(self._context.store, registry)
+        endpoint = registries.endpoint(settings, self._password_of)
+        try:
+            async with RegistryClient.opened(
+                endpoint, partial(self._endpoint_of, importer), self._may_connect(importer)
+            ) as client:
+                await client.check()
+        except RuntimeFailure as error:
+            raise refused(error) from error
+
+    def puller(self, importer: Importer) -> Puller:
+        from runtime.registry.pull import Puller  # some MiB of memory that only a host which pulls pays for
+
+        return Puller(partial(self._endpoint_of, importer), self._may_connect(importer))
+
+    def sources(self, importer: Importer, parts: ImageName) -> Sequence[Source]:
+        """Mirrors, and then the registry itself."""
+        return registries.sources(self._context.store, importer.tenant, parts, self._password_of)
+
+    async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
+        store, importer, parts = self._context.store, pull.importer, pull.parts
+        sources = self.sources(importer, parts)
+        async with self.intake.turn(PULLS, importer) as reservation, self.puller(importer) as puller:
+            if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
+                digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
+                if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):
+                    return await self._confirm(pull, known), True  # held by a host, and the question costs no pull
+            resolved = await puller.resolve(pull.name, parts.reference, sources, host_architecture())
+            manifest = resolved.manifest
+            expected = LoadedImage(pull.name, manifest.digest, manifest.config.digest, "", "", manifest.total_bytes)
+            await pull.writes.dry_run(self._arrival(pull, expected, resolved))
+            reservation.grow_to(manifest.total_bytes)
+            image = await self._fetch(pull, puller, resolved)
+        self._arrived()
+        return store.get(objects.Image, image.meta.id) or image, False
+
+    async def _fetch(self, pull: _Pull, puller: Puller, resolved: Resolved) -> objects.Image:
+        progress, manifest = pull.progress, resolved.manifest
+        progress.begin(manifest.layers)
+        logger.info("pulling image %s (%s) for tenant %s", pull.name, resolved.digest, pull.importer.tenant)
+        # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
+        alone = len(self._context.store.table(objects.Node)) == 1
+        with self.offers.of(manifest) as offer:
+
+            def note(layer: Blob, done_bytes: int, here: bool) -> None:
+                if here and progress.by_digest[layer.digest].done_bytes:  # else it was here before
+                    offer(layer)
+                progress.note(layer, done_bytes, here)
+
+            on_hosts = replace(resolved, name=name_on_hosts(pull.importer.scopes[0], pull.name, manifest.digest))
+            proof = await self._proof(pull.importer)
+            pulled = await puller.fetch(self._images, on_hosts, note, unpack=alone, proof=proof)
+            images, _ = await pull.writes.commit(self._arrival(pull, replace(pulled.image, name=pull.name), resolved))
+        return images[0]
+
+    def _arrival(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
+        arrived, node_id = [Arrived(image, resolved.digest, clock.unix_ms())], self._context.identity.node_id
+        return lambda store, _now, new_id: plan_arrival(
+            store, pull.importer, arrived, node_id, new_id, replace_apps=pull.refresh
+        )
+
+    async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:
+        """The image is up to date, but an app's own one of this name may not be."""
+        if pull.parts.by_digest:
+            return known
+
+        def plan(store: Store, _now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, objects.Image]:
+            current = store.get(objects.Image, known.meta.id)
+            if current is None:
+                raise Refused(f"image {pull.name} was removed meanwhile; try again", Kind.CONFLICT)
+            return plan_name(store, pull.importer, current, pull.name, new_id)
+
+        return (await pull.writes.commit(plan))[0]
+
+    async def _proof(self, importer: Importer) -> Proof | None:
+        """Only an admin's pull into the shared images may use whatever layers this host has."""
+        if not importer.limited and importer.scopes == (SHARED,):
+            return None
+        store = self._context.store
+        scopes = {each for scope in importer.scopes for each in importer.lookup(store, scope)}
+        own = {
+            image.manifest_digest
+            for image in store.table(objects.Image)
+            if scope_of(image) in scopes and not is_project_files(image.meta.name)
+        }
+        return Proof(await self._images.claims(own), self.intake.folder)
+
+    def _may_connect(self, importer: Importer) -> MayConnect | None:
+        return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.limited else None
+
+    async def _digest_now(self, puller: Puller, source: Source, parts: ImageName) -> str:
+        try:
+            return await puller.digest_now(source, parts.reference)
+        except RuntimeFailure:  # a mirror may have it all the same
+            return ""
+
+    def _endpoint_of(self, importer: Importer, name: str) -> Endpoint:
+        settings = registries.settings_for(self._context.store, importer.tenant, name)
+        return registries.endpoint(settings, self._password_of)
+
+    def _password_of(self, registry: objects.Registry) -> str:
+        return opened_password(self._context.identity, registry)
+
+    @contextlib.asynccontextmanager
+    async def _alone(self, scopes: Scopes, name: str) -> AsyncIterator[None]:
+        """One pull of a name at a time: who comes second finds it done."""
+        lock = self._locks.setdefault((scopes, name), trio.Lock())
+        if lock.statistics().tasks_waiting >= WAITING_MAX:
+            raise Refused(f"{WAITING_MAX} others wait for image {name} already", Kind.EXHAUSTED)
+        try:
+            async with lock:
+                yield
+        finally:
+            if not lock.locked() and lock.statistics().tasks_waiting == 0:
+                self._locks.pop((scopes, name), None)

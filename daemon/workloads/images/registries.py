@@ -1,0 +1,137 @@
+"""Operators' settings of registries, and whom they make a pull ask. Pure: passwords come here sealed already."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.images import tenant_scope
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.features import ACCESS_LEVEL, DATA_LEVEL
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from runtime.registry.address import Endpoint, ImageName, Source
+from spec.registries import admin_settings, check_update, parse_mirror, registry_name
+
+REGISTRIES_MAX = 200  # of one tenant
+
+OpenPassword = Callable[[objects.Registry], str]
+
+
+def checked_name(text: str) -> str:
+    """host[:port]; raises Refused."""
+    try:
+        return registry_name(text)
+    except ValueError as error:
+        raise Refused(str(error)) from error
+
+
+def find_registry(store: Store, tenant: str, name: str) -> objects.Registry | None:
+    """Tenants that are not isolated share theirs."""
+    owner = tenant_scope(store, tenant).tenant
+    return store.table(objects.Registry).unique("name", (owner, name) if owner else name)
+
+
+def settings_for(store: Store, tenant: str, name: str) -> objects.Registry:
+    """What a tenant's pulls go by. `store`: the whole one."""
+    own = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
+    return with_cluster_settings(store, own)
+
+
+def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Registry:
+    """How to reach a registry is the same for all, unless an admin has set it for the tenant. A login never is."""
+    shared = store.table(objects.Registry).unique("name", own.meta.name)
+    if shared is None or shared.meta.id == own.meta.id:
+        return own
+    merged = deepcopy(own)
+    merged.insecure, merged.ca_pem = own.insecure or shared.insecure, own.ca_pem or shared.ca_pem
+    merged.mirrors[:] = own.mirrors or shared.mirrors
+    return merged
+
+
+def updated(known: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
+    """The registry as it is after the request; `sealed` is the password of its login. Raises Refused."""
+    try:
+        check_update(request)
+    except ValueError as error:
+        raise Refused(str(error)) from error
+    after = objects.Registry()
+    if known is not None:
+        after.CopyFrom(known)
+    after.meta.name, after.meta.format = checked_name(request.registry), 1
+    if request.HasField("insecure"):
+        after.insecure = request.insecure
+    if request.HasField("allow_internal"):
+        after.allow_internal = request.allow_internal
+    if request.HasField("ca_pem"):
+        after.ca_pem = request.ca_pem
+    if request.HasField("mirrors"):
+        after.mirrors[:] = ["/".join(filter(None, parse_mirror(mirror))) for mirror in request.mirrors.mirrors]
+    if request.logout:
+        if not (after.user or after.credential_helper):
+            raise Refused(f"there are no credentials for registry {after.meta.name}", Kind.NOT_POSSIBLE)
+        after.user, after.sealed_password, after.credential_helper = "", b"", ""
+    if request.HasField("credential_helper"):
+        after.credential_helper = request.credential_helper
+    if request.credential_helper:
+        after.user, after.sealed_password = "", b""
+    if request.HasField("login"):
+        after.user, after.sealed_password, after.credential_helper = request.login.user, sealed, ""
+    return after
+
+
+def plan_update(
+    store: Store, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes, new_id: Callable[[], str]
+) -> tuple[TransactionBuilder, objects.Registry]:
+    """Raises Refused. One that says nothing any more is forgotten."""
+    known = find_registry(store, tenant, checked_name(request.registry))
+    after = updated(known, request, sealed)
+    after.meta.tenant = tenant_scope(store, tenant).tenant
+    builder = TransactionBuilder()
+    says_nothing = not (after.user or any(admin_settings(after)))
+    if after.credential_helper:
+        builder.needs(DATA_LEVEL)  # an older leader would pull without it
+    if after.meta.tenant or after.allow_internal:
+        builder.needs(ACCESS_LEVEL)
+    if known is None and says_nothing:
+        return builder, after
+    if known is None:
+        if sum(each.meta.tenant == after.meta.tenant for each in store.table(objects.Registry)) >= REGISTRIES_MAX:
+            raise Refused(f"there are {REGISTRIES_MAX} registries already", Kind.EXHAUSTED)
+        after.meta.id = new_id()
+        builder.create(after)
+    elif says_nothing:
+        builder.delete(known)
+    elif after != known:
+        builder.update(after)
+    return builder, without_secrets(after)
+
+
+def plan_removal(store: Store, tenant: str, text: str) -> tuple[TransactionBuilder, None]:
+    """Raises Refused."""
+    known = find_registry(store, tenant, checked_name(text))
+    if known is None:
+        raise Refused(f"there are no settings for registry {text}; `fairway registry ls` lists them", Kind.NOT_FOUND)
+    return TransactionBuilder().delete(known), None
+
+
+def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:
+    """How to speak with a registry. Raises Refused where its password cannot be opened."""
+    password = open_password(registry) if registry.user else ""
+    name = registry.meta.name
+    return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password, registry.credential_helper)
+
+
+def sources(store: Store, tenant: str, image: ImageName, open_password: OpenPassword) -> list[Source]:
+    """Whom to ask for an image: the mirrors of its registry, then that itself. Raises Refused."""
+    own = settings_for(store, tenant, image.registry)
+    found = []
+    for mirror in own.mirrors:
+        host, path = parse_mirror(mirror)
+        repository = f"{path}/{image.repository}" if path else image.repository
+        found.append(Source(endpoint(settings_for(store, tenant, host), open_password), repository))
+    found.append(Source(endpoint(own, open_password), image.repository))
+    return found

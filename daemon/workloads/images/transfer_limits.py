@@ -1,0 +1,102 @@
+"""Bounds the uploads and pulls that are under way on the leader, per tenant."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.disk_space import Room
+from daemon.state.images import Importer
+from daemon.state.quota import quota_of
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.words import bytes_text
+
+WAITING_MAX = 100  # for a turn
+ARCHIVE_OVERHEAD_BYTES = 1 << 20  # an archive is a little larger than its images
+
+
+@dataclass(frozen=True)
+class Lane:
+    what: str
+    at_once_max: int
+
+
+PULLS = Lane("pulls", 2)  # they share the link and the disk
+UPLOADS = Lane("uploads", 4)
+
+
+class Intake:
+    """`store`: the whole one. `folder`: where uploads and downloads wait until they are verified."""
+
+    def __init__(self, store: Store, room: Room, folder: Path) -> None:
+        self.folder = folder
+        self._store = store
+        self._room = room
+        self._turns: dict[tuple[Lane, str, bool], trio.Semaphore] = {}
+        self._coming_bytes: Counter[str] = Counter()  # by the tenant whose quota counts them
+
+    @contextlib.asynccontextmanager
+    async def turn(self, lane: Lane, importer: Importer) -> AsyncIterator[Reservation]:
+        """Waits only for the tenant's own transfers. Raises Refused."""
+        await trio.to_thread.run_sync(lambda: self.folder.mkdir(parents=True, exist_ok=True))
+        key = (lane, importer.owner, importer.limited)
+        turns = self._turns.setdefault(key, trio.Semaphore(lane.at_once_max))
+        if turns.statistics().tasks_waiting >= WAITING_MAX:
+            raise Refused(f"{WAITING_MAX} {lane.what} of images are waiting already; try again later", Kind.EXHAUSTED)
+        async with turns:
+            images = [image for image in self._store.table(objects.Image) if tenant_of(image) == importer.owner]
+            reservation = Reservation(self, importer, _spare_bytes(self._store, importer.owner, images))
+            try:
+                yield reservation
+            finally:
+                self._coming_bytes[importer.owner] -= reservation.size_bytes
+
+    def grow(self, reservation: Reservation, size_bytes: int) -> None:
+        """Counts only the tenant's own transfers, since a registry can announce bytes that it never sends."""
+        owner = reservation.importer.owner
+        others_bytes = self._coming_bytes[owner] - reservation.size_bytes
+        total_bytes = others_bytes + size_bytes
+        if reservation.spare_bytes is not None and total_bytes > reservation.spare_bytes:
+            others = ", with the other uploads and pulls under way" if others_bytes else ""
+            raise Refused(
+                f"the image does not fit into the quota of tenant {owner} "
+                f"({bytes_text(quota_of(self._store, owner).image_bytes)} of images{others}); remove some with "
+                f"`fairway image prune`, or have an admin raise it with `fairway quota set {owner} --images SIZE`",
+                Kind.EXHAUSTED,
+            )
+        if reservation.importer.limited and not self._room.has("", total_bytes, self.folder):
+            raise Refused("the leader's disk has no room for the image; ask an admin to free space", Kind.EXHAUSTED)
+        self._coming_bytes[owner] = total_bytes
+        reservation.size_bytes = size_bytes
+
+
+@dataclass
+class Reservation:
+    """The room that one transfer has reserved."""
+
+    intake: Intake
+    importer: Importer
+    spare_bytes: int | None  # of the tenant's quota when it began; None: no quota
+    size_bytes: int = 0
+
+    def grow_to(self, size_bytes: int) -> None:
+        """Call it before the bytes are written. Raises Refused."""
+        if size_bytes > self.size_bytes:
+            self.intake.grow(self, size_bytes)
+
+
+def _spare_bytes(store: Store, tenant: str, images: Iterable[objects.Image]) -> int | None:
+    """Generous by one image, which the new one may replace or equal. The commit counts exactly."""
+    quota = quota_of(store, tenant)
+    if not quota.HasField("image_bytes"):
+        return None
+    sizes = {image.manifest_digest: image.size_bytes for image in images}.values()
+    return max(quota.image_bytes - sum(sizes), 0) + max(sizes, default=0) + ARCHIVE_OVERHEAD_BYTES

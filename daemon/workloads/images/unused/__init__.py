@@ -1,0 +1,1 @@
+"""Removes images that nothing has used for a long time."""

@@ -1,0 +1,30 @@
+"""Has the cluster let go of images that nothing uses: carries out plan.py."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from daemon.leader.writer import Writer
+from daemon.workloads.images.unused.plan import disk_is_full, plan_image_ages
+from proto import objects_pb2 as objects
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 300.0
+FULL_LOOK_S = 90.0  # while a disk is full: a host takes a minute until an image that left is gone from it
+
+
+async def keep_image_ages(writer: Writer, keep_days: int) -> None:
+    """Waits for the next look, and looks."""
+    await trio.sleep(FULL_LOOK_S)
+    waited_s = FULL_LOOK_S
+    while waited_s < LOOK_S and not writer.store.table(objects.Node).where(disk_is_full):
+        await trio.sleep(FULL_LOOK_S)
+        waited_s += FULL_LOOK_S
+    if not len(writer.store.table(objects.Image)):
+        return
+    leaving, _ = await writer.commit(lambda store, now, _id: plan_image_ages(store, now, keep_days), actor="leader")
+    for image in leaving:
+        logger.info("image %s leaves the cluster: %s", image.name, image.why)

@@ -1,0 +1,147 @@
+"""Asks registries whether the images of services are outdated. It pulls nothing, and changes nothing."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, changes_to
+from daemon.node.errors import Refused
+from daemon.state.images import Importer, image_of_digest, scopes_for, tenant_scope
+from daemon.state.tenants import Strictness, tenant_of
+from daemon.workloads.images.allowed_registries import check_origin, repository_of
+from daemon.workloads.images.pulls import ImagePulls
+from daemon.workloads.images.versions import newer_tags
+from proto import objects_pb2 as objects
+from proto.image_updates_pb2 import ImageUpdate
+from proto.process.fault_boundary import describe
+from raft.store import Store
+from runtime.errors import RuntimeFailure
+from runtime.images.manifests import host_architecture
+from runtime.images.names import normalise_reference
+from runtime.registry.address import Source, parse_name
+
+logger = logging.getLogger(__name__)
+
+if TYPE_CHECKING:
+    from runtime.registry.pull import Puller
+
+CHECKS_AT_ONCE_MAX = 4  # of one tenant
+CHECK_S_MAX = 120.0  # of one image
+AGAIN_S, AGAIN_AFTER_FAILURE_S = 86_400.0, 3_600.0  # for the alert
+LOOK_S = 600.0
+
+T = TypeVar("T")
+
+
+class _Running(NamedTuple):
+    tenant: str
+    image: str
+    digest: str
+    index_digest: str
+    pulled: bool
+
+
+def _running(store: Store, service: objects.Service) -> _Running:
+    stored = image_of_digest(store, scopes_for(store, service), service.image_digest) or objects.Image()
+    name = service.spec.container.image
+    return _Running(tenant_of(service), name, service.image_digest, stored.index_digest, bool(stored.pulled_unix_ms))
+
+
+def _wants_alert(service: objects.Service) -> bool:
+    return bool(service.spec.alerts.outdated_image)
+
+
+class ImageUpdates:
+    """Runs on the leader. `of_services`: by id, the last results for services that want the alert."""
+
+    def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
+        self._voter, self._pulls = voter, pulls
+        self._rooms: dict[str, trio.CapacityLimiter] = {}
+        self._checked: dict[_Running, tuple[ImageUpdate, float]] = {}  # with the time of the next check
+        self.of_services: dict[str, ImageUpdate] = {}
+
+    def loop(self) -> Loop:
+        return Loop("image updates", LOOK_S, self._work, wakes=changes_to("services"), settle_s=5)
+
+    async def check(self, services: Iterable[objects.Service], limited: bool) -> list[ImageUpdate]:
+        """One result for each image. `limited`: the caller is not an admin."""
+        users: dict[_Running, list[str]] = {}
+        for service in services:
+            users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
+        found = await self._check_all(users, limited)
+        for running, names in users.items():
+            found[running].services.extend(sorted(names))
+        return [found[each] for each in sorted(found)]
+
+    async def _work(self) -> None:
+        store, now_s = self._voter.store, trio.current_time()
+        wanted = {each.meta.id: _running(store, each) for each in store.table(objects.Service).where(_wants_alert)}
+        images = set(wanted.values())
+        self._checked = {each: last for each, last in self._checked.items() if each in images and last[1] > now_s}
+        for each, update in (await self._check_all(images - self._checked.keys(), False)).items():
+            self._checked[each] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
+        self.of_services = {service_id: self._checked[each][0] for service_id, each in wanted.items()}
+
+    async def _check_all(self, images: Iterable[_Running], limited: bool) -> dict[_Running, ImageUpdate]:
+        found = {each: ImageUpdate(image=each.image, tenant=each.tenant, running_digest=each.digest) for each in images}
+        async with trio.open_nursery() as nursery:
+            for running, update in found.items():
+                nursery.start_soon(self._check, running, limited, update)
+        return found
+
+    async def _check(self, running: _Running, limited: bool, update: ImageUpdate) -> None:
+        tagged, at, _ = running.image.partition("@")
+        if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
+            update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
+            return
+        store, tenant = self._voter.store, running.tenant
+        importer = Importer(tenant, (tenant_scope(store, tenant),), limited or tenant in Strictness(store))
+        update.state = ImageUpdate.STATE_UNKNOWN
+        async with self._rooms.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
+            with trio.move_on_after(CHECK_S_MAX) as waiting:
+                try:
+                    check_origin(store, tenant, f"image {tagged}", repository_of(normalise_reference(tagged)))
+                    parts = parse_name(tagged)
+                    sources = self._pulls.sources(importer, parts)[::-1]  # a mirror may lag behind
+                    async with self._pulls.puller(importer) as puller:
+                        await _ask(puller, sources, parts.reference, running, update)
+                except (RuntimeFailure, Refused) as error:
+                    update.problem = str(error)
+                except Exception as error:  # it must not end the checks of other images
+                    update.problem = describe(error)
+                    logger.exception("image %s cannot be checked", tagged)
+            if waiting.cancelled_caught:
+                update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
+
+
+async def _ask(puller: Puller, sources: Sequence[Source], tag: str, running: _Running, update: ImageUpdate) -> None:
+    async def digest_at(source: Source) -> str:
+        if (now := await puller.digest_now(source, tag)) and now in (running.digest, running.index_digest):
+            return running.digest
+        # An index also changes when only another architecture's image does.
+        return await puller.platform_digest(source, tag, host_architecture())
+
+    digest = await _first(sources, digest_at)
+    if digest == running.digest:
+        update.state = ImageUpdate.STATE_CURRENT
+    else:
+        update.state, update.new_digest = ImageUpdate.STATE_NEW_DIGEST, digest
+    if any(map(str.isdigit, tag)):
+        tags = await _first(sources, puller.tags)
+        update.newer_tag, update.newer_major_tag = await trio.to_thread.run_sync(newer_tags, tag, tags)
+
+
+async def _first(sources: Sequence[Source], ask: Callable[[Source], Awaitable[T]]) -> T:
+    """Raises the failure of the first source where all fail."""
+    failures = []
+    for source in sources:
+        try:
+            return await ask(source)
+        except RuntimeFailure as error:
+            failures.append(error)
+    raise failures[0]

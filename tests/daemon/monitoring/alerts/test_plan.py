@@ -1,0 +1,71 @@
+"""Durations, writes and bounds of stored alerts."""
+
+from __future__ import annotations
+
+from daemon.monitoring.alerts import plan as alerts_plan
+from daemon.monitoring.alerts.log_lines import shown_line
+from daemon.monitoring.alerts.plan import Durations, Look, plan_alerts
+from daemon.monitoring.alerts.problems import Problem
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
+from spec.alerts import BELOW_REPLICAS, HOST_DOWN, JOB_FAILED
+from tests.daemon.cluster_model import ClusterModel
+
+
+class Leader:
+    def __init__(self) -> None:
+        self.model, self.durations = ClusterModel(1), Durations()
+        self.now_s, self.clock_ms, self.writes = 0, 10**12, 0
+
+    def sees(self, problems: list[Problem], seconds: int) -> list[int]:
+        """The states of the alerts afterwards."""
+        store, found = self.model.store, {each.key: each for each in problems}
+        for _ in range(seconds // 5):
+            self.now_s, self.clock_ms = self.now_s + 5, self.clock_ms + 5000
+            self.durations.note(found, store.table(Alert), self.now_s, self.clock_ms)
+            look = Look(found, self.durations, self.now_s)
+            if builder := plan_alerts(store, look, {}, self.clock_ms, self.model.new_id):
+                self.model.apply(builder)
+                self.writes += 1
+        return [each.state for each in store.table(Alert)]
+
+
+def of_service(name: str, number: int = 0, tenant: str = "default", **more: object) -> Problem:
+    meta = objects.Meta(id=f"{tenant}-{number}", name="web", tenant=tenant)
+    return Problem(name, objects.Service(meta=meta, app="shop"), **more)
+
+
+def test_only_changes_of_state_are_written() -> None:
+    leader = Leader()
+    assert leader.sees([of_service(BELOW_REPLICAS)], 10) == leader.sees([], 20) == []
+    for number in range(40):
+        leader.sees([of_service(BELOW_REPLICAS, reason=str(number))], 5)
+    assert leader.sees([], 25) == leader.sees([of_service(BELOW_REPLICAS)], 5) == [Alert.STATE_FIRING]
+    assert (leader.sees([], 40), leader.writes) == ([Alert.STATE_RESOLVED], 3)
+    leader.clock_ms += alerts_plan.RESOLVED_MS_MAX
+    assert leader.sees([], 5) == []
+
+
+def test_a_jump_of_the_clock_fires_nothing_and_an_election_loses_no_time() -> None:
+    leader, problems = Leader(), [of_service(BELOW_REPLICAS)]
+    leader.sees(problems, 60)
+    leader.clock_ms += 3_600_000
+    assert leader.sees(problems, 30) == [Alert.STATE_PENDING]
+    leader.clock_ms -= 3_600_000
+    leader.durations = Durations()
+    assert leader.sees(problems, 30) == [Alert.STATE_PENDING]
+    assert leader.sees(problems, 10) == [Alert.STATE_FIRING]
+
+
+def test_one_tenant_leaves_room_for_others() -> None:
+    leader = Leader()
+    flood = [of_service(JOB_FAILED, number, "red") for number in range(600)]
+    assert leader.sees(flood, 15) == [Alert.STATE_FIRING] * alerts_plan.OPEN_OF_TENANT_MAX
+    others = [of_service(JOB_FAILED), Problem(HOST_DOWN, objects.Node(meta=objects.Meta(id="1")))]
+    assert leader.sees([*flood, *others], 35) == [Alert.STATE_FIRING] * (alerts_plan.OPEN_OF_TENANT_MAX + 2)
+    assert leader.sees([], 25) == [Alert.STATE_RESOLVED] * alerts_plan.RESOLVED_MAX
+
+
+def test_log_lines_are_short_and_plain() -> None:
+    assert shown_line(b"\x1b[31mred\x1b[0m\x07\xff token=abc\r") == "red   token=***"
+    assert len(shown_line("é ".encode() * 100_000).encode()) < 310

@@ -1,0 +1,56 @@
+"""A request with a guard uses the host's proxy only where it may, and only if it cannot connect directly."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+
+import pytest
+import trio
+
+from daemon.node import http_client
+from daemon.node.outgoing import AddressRefused, Guard
+from tests.daemon.monitoring.webhooks.servers import free_port, http_server
+
+
+@pytest.fixture
+def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    with http_server(lambda _: (200, {}, b"proxy")) as url:
+        monkeypatch.setenv("HTTP_PROXY", url)
+        yield
+
+
+pytestmark = pytest.mark.usefixtures("proxy")
+
+
+def get(url: str, use_proxy: bool = True, guard: Guard = lambda _: "") -> bytes:
+    request = http_client.Request(url=url, guard=guard, use_proxy=use_proxy, response_bytes_max=100)
+    return trio.run(http_client.send, request).body
+
+
+def test_a_server_that_can_be_reached_is_asked_directly() -> None:
+    with http_server(lambda _: (200, {}, b"server")) as url:
+        assert get(url) == b"server"
+
+
+def test_another_is_asked_through_the_proxy_where_that_is_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
+    url = f"http://127.0.0.1:{free_port()}/"
+    assert get(url) == b"proxy"
+    with pytest.raises(http_client.NoResponse):
+        get(url, use_proxy=False)
+    with pytest.raises(AddressRefused):
+        get(url, guard="not {}".format)
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    with pytest.raises(http_client.NoResponse):
+        get(url)
+
+
+def test_the_proxy_resolves_a_name_that_the_host_cannot(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def unknown(*_: object) -> list[str]:
+        raise socket.gaierror("no such name")
+
+    monkeypatch.setattr(http_client, "addresses_of", unknown)
+    assert get("http://receiver.invalid/") == b"proxy"

@@ -1,0 +1,74 @@
+"""A client cannot choose what the leader fills in."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from google.protobuf.descriptor import Descriptor
+
+from daemon.workloads.deploy.spec_resolution import SETTLED_FIELDS
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from spec.app import NETWORK, VOLUME
+from spec.service import SERVICE
+from spec.table import Table
+from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+
+# Clients send these, although no row has them as its target. Add a field only if it names nothing of another app.
+WITHOUT_A_ROW = {
+    *("name", "tenant", "service_labels", "files"),  # `check_app` and `prepared_files` check them
+    *("services.job.once", "services.container.attached"),  # of `fairway run --image`
+    *("services.container.logging.driver", "services.http.mesh.restricted"),
+    *("services.http.mesh.calls", "services.backup.ready"),  # their checks refuse the fields that have no row
+    *(f"services.http.routes.rewrite.{name}" for name in ("scheme", "port", "status")),  # only redirects use them
+    *(f"services.http.routes.redirect.{name}" for name in ("pattern", "replacement")),  # only rewrites use them
+    *(
+        f"services.container.probes.{probe}.http.status_{end}"
+        for probe in ("start", "live", "ready")
+        for end in ("min", "max")
+    ),
+    *("services.alerts.rules.memory_percent", "services.alerts.rules.memory_bytes"),  # the row `memory` sets either
+    *("networks.external", "networks.ipv6_disabled", "networks.ipv6_wanted_line"),
+    *("volumes.external", "volumes.seeded", "volumes.storage.driver", "volumes.storage.parameters"),
+}
+
+
+def leaves(message: Descriptor, before: str = "") -> Iterator[str]:
+    for field in message.fields:
+        inner = field.message_type
+        if inner is not None and inner.GetOptions().map_entry:
+            inner = inner.fields_by_name["value"].message_type
+        yield from leaves(inner, f"{before}{field.name}.") if inner is not None else [before + field.name]
+
+
+def targets(table: Table, before: str) -> Iterator[str]:
+    for field in table.fields:
+        inner = getattr(field.kind, "table", None)
+        if field.target:
+            yield from targets(inner, f"{before}{field.target}.") if inner is not None else [before + field.target]
+
+
+def test_every_field_of_an_app_has_a_row_or_is_cleared() -> None:
+    known = {*targets(SERVICE, "services."), *targets(NETWORK, "networks."), *targets(VOLUME, "volumes.")}
+    known |= WITHOUT_A_ROW | {f"services.{path}" for path in SETTLED_FIELDS}
+    fields = leaves(control.AppSpec.DESCRIPTOR)
+    assert [path for path in fields if not any(f"{path}.".startswith(f"{each}.") for each in known)] == []
+
+
+def test_ids_that_a_client_sends_are_dropped() -> None:
+    model = ClusterModel(1)
+    other = app_spec("bank", ["data"], db=with_volume(service_spec(), "data"))
+    other.tenant = "other"
+    model.deploy(other)
+    [volume], [network] = model.store.table(objects.Volume), model.store.table(objects.Network)
+    honest = with_volume(service_spec(), "data")
+    honest.container.init_tasks.add(command=objects.StringList(values=["true"]))
+    sent = objects.ServiceSpec(
+        external_volumes={"data": volume.meta.id}, external_networks={"default": network.meta.id}, restarted=7
+    )
+    sent.MergeFrom(honest)
+    sent.container.init_tasks[0].image_digest = "sha256:" + "a" * 64
+    app = app_spec("shop", ["data"], web=sent)
+    model.deploy(app)
+    assert model.service("web").spec == honest
+    assert app.services["web"] == sent, "a repeated plan gets the same request"
