@@ -115,9 +115,7 @@ def write_setup(record: LabRecord, paths: LabPaths, host: str) -> Path:
 def check_build(folder: Path) -> None:
     """LabError where `folder` is no source tree of Fairway."""
     if not (folder / "daemon/main.py").is_file():
-        raise LabError(
-            f"{folder} is no source tree of Fairway (it has no daemon/main.py): give the folder of one"
-        )
+        raise LabError(f"{folder} is no source tree of Fairway (it has no daemon/main.py): give the folder of one")
 
 
 def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:

@@ -25,7 +25,7 @@ from daemon.node.host.state_parts import follow_digests
 from daemon.node.identity import keys, tokens
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.node.rpc.peers import Peers
-from daemon.operations.join import client
+from daemon.node.join_port.client import ask
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest
@@ -113,7 +113,7 @@ class Host:
             join_port=CONFIG.join.port,
             description=self._description,
         )
-        reply, greeting = await client.ask(voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets())
+        reply, greeting = await ask(voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets())
         pems = bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem
         self._peers = Peers(lambda: grpc.ssl_channel_credentials(*pems))
         voters = [Leader(node.meta.id, node.address, node.api_port) for node in reply.nodes]

@@ -15,6 +15,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.certificates import FIRST_OPERATOR, is_operator_name, load_certificate
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft
 from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import isolated_tenants
 from proto import accounts_api_pb2 as api
@@ -25,7 +26,6 @@ from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
 from proto.rules.roles import ROLES, role_name, scope_text
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.words import names_text
 
@@ -123,9 +123,10 @@ def grant_warnings(store: Store, grant: Grant) -> list[str]:
 
 
 def plan_create(
-    store: Store, request: api.CreateAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
-) -> tuple[api.CreateAccountReply, TransactionBuilder]:
+    draft: Draft, request: api.CreateAccountRequest, actor: str, revocation_key: bytes
+) -> api.CreateAccountReply:
     """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
+    store = draft.store
     require_access_level(store, "accounts")
     if request.kind not in (Account.KIND_USER, Account.KIND_TOKEN):
         raise Refused("only users and tokens can be created")
@@ -138,37 +139,41 @@ def plan_create(
         raise Refused("an account or invitation can be valid for ten years at most")
     grant = _manual(request.grant)
     check_grant(store, grant)
-    builder = _plan_free_name(store, request, revocation_key, now_unix_ms)
-    if not len(builder):
+    _plan_free_name(draft, request, revocation_key)
+    if not draft.change_count:
         check_room(store, request.kind)
-    account = new_account(request.name, request.kind, [grant], request.valid_ms and now_unix_ms + request.valid_ms)
+    account = new_account(
+        request.name, request.kind, [grant], request.valid_ms and draft.now_unix_ms + request.valid_ms
+    )
     secret = secrets.token_bytes(tickets.SECRET_BYTES)
     account.secret_sha256, account.created_by = tickets.digest(secret), actor
     if request.kind == Account.KIND_USER:
-        account.invitation_expires_unix_ms = now_unix_ms + (request.invitation_valid_ms or INVITATION_VALID_MS_DEFAULT)
+        account.invitation_expires_unix_ms = draft.now_unix_ms + (
+            request.invitation_valid_ms or INVITATION_VALID_MS_DEFAULT
+        )
     ticket = cluster_ticket(store, request.addresses)
     ticket.account_id, ticket.secret = account.meta.id, secret
     text = tickets.encode(tickets.INVITATION if request.kind == Account.KIND_USER else tickets.TOKEN, ticket)
     reply = api.CreateAccountReply(account=public(account), text=text, warnings=grant_warnings(store, grant))
-    return reply, builder.create(account)
+    draft.create(account)
+    return reply
 
 
-def _plan_free_name(
-    store: Store, request: api.CreateAccountRequest, revocation_key: bytes, now_unix_ms: int
-) -> TransactionBuilder:
-    builder, name = TransactionBuilder(), request.name
-    if name != FIRST_OPERATOR and store.table(Account).unique("name", name) is None:
-        return builder
-    holder = find_account(store, name)
-    state = state_of(holder, now_unix_ms)
+def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_key: bytes) -> None:
+    name = request.name
+    if name != FIRST_OPERATOR and draft.store.table(Account).unique("name", name) is None:
+        return
+    holder = find_account(draft.store, name)
+    state = state_of(holder, draft.now_unix_ms)
     if state is State.ACTIVE or (state is State.INVITED and request.kind != holder.kind):
         raise Refused(
             f"{actor_of(holder)} exists already; choose another name, or first run `fairway auth revoke {name}`",
             Kind.CONFLICT,
         )
     if state is State.INVITED:
-        add_revocation(builder, store, holder, revocation_key)
-    return builder.delete(holder) if holder.meta.id else builder
+        add_revocation(draft, holder, revocation_key)
+    if holder.meta.id:
+        draft.delete(holder)
 
 
 def voters_of(
@@ -203,11 +208,9 @@ def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.
     return ticket
 
 
-def plan_change_grant(
-    store: Store, request: api.ChangeGrantRequest, now_unix_ms: int
-) -> tuple[api.AccountReply, TransactionBuilder]:
-    require_access_level(store, "accounts")
-    account, grant = deepcopy(find_account(store, request.name)), _manual(request.grant)
+def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.AccountReply:
+    require_access_level(draft.store, "accounts")
+    account, grant = deepcopy(find_account(draft.store, request.name)), _manual(request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
@@ -216,11 +219,12 @@ def plan_change_grant(
     if request.remove:
         _take_back(account, same, grant)
     else:
-        state = state_of(account, now_unix_ms)
+        state = state_of(account, draft.now_unix_ms)
         if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _BY_OIDC):
             raise Refused(f"{actor_of(account)} is {state.value}; create it again", Kind.NOT_POSSIBLE)
-        warnings = _give(store, account, same, grant)
-    return api.AccountReply(account=public(account), warnings=warnings), TransactionBuilder().update(account)
+        warnings = _give(draft.store, account, same, grant)
+    draft.update(account)
+    return api.AccountReply(account=public(account), warnings=warnings)
 
 
 def _give(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
@@ -257,43 +261,46 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
     return grant.tenant, grant.app, grant.rule_id
 
 
-def plan_revoke(
-    store: Store, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
-) -> tuple[api.AccountReply, TransactionBuilder]:
+def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes) -> api.AccountReply:
+    store = draft.store
     require_access_level(store, "accounts")
     before = find_account(store, request.name, any_operator=True)
-    account, builder = deepcopy(before), TransactionBuilder()
-    account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms
-    add_revocation(builder, store, account, revocation_key, bans=not request.remove)
+    account = deepcopy(before)
+    account.revoked_unix_ms = account.revoked_unix_ms or draft.now_unix_ms
+    add_revocation(draft, account, revocation_key, bans=not request.remove)
     if request.remove:
         if account.meta.id:
-            builder.delete(before)
+            draft.delete(before)
     elif not account.meta.id:
         if store.table(Account).unique("name", account.meta.name) is None:
             account.meta.id = new_id()
-            builder.create(account)
+            draft.create(account)
     elif not before.revoked_unix_ms:
-        builder.update(account)
+        draft.update(account)
     reply = api.AccountReply(account=public(account))
     if not before.meta.id and not before.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
     made = [each for each in store.table(Account) if each.created_by == actor_of(account)]
-    if usable := [each.meta.name for each in made if state_of(each, now_unix_ms) in (State.ACTIVE, State.INVITED)]:
+    if usable := [
+        each.meta.name for each in made if state_of(each, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
+    ]:
         names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
-    return reply, builder
+    return reply
 
 
-def plan_prune(store: Store, now_unix_ms: int) -> TransactionBuilder:
+def plan_prune(draft: Draft) -> None:
     """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
-    builder = TransactionBuilder()
-    old: list[Account | Revocation] = [each for each in store.table(Account) if _is_over(each, now_unix_ms)]
-    old += [each for each in store.table(Revocation) if 0 < each.expires_unix_ms < now_unix_ms - LISTED_AFTER_END_MS]
+    old: list[Account | Revocation] = [each for each in draft.store.table(Account) if _is_over(each, draft.now_unix_ms)]
+    old += [
+        each
+        for each in draft.store.table(Revocation)
+        if 0 < each.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
+    ]
     for each in old[:PRUNED_AT_ONCE_MAX]:
-        builder.delete(each)
-    return builder
+        draft.delete(each)
 
 
 def _is_over(account: Account, now_unix_ms: int) -> bool:

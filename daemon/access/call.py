@@ -15,10 +15,10 @@ from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_action, check_writes
 from daemon.leader.context import VoterContext
-from daemon.leader.writer import Plan, swapped
 from daemon.node.ids import new_id
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Method
+from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.callers import Runs
@@ -89,26 +89,19 @@ class Call(VoterContext):
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
 
-    async def commit(self, plan: Plan[R], request_id: str = "") -> tuple[R, int]:
-        """As `Writer.commit`."""
+    async def commit(self, plan: Plan[R], request_id: str = "") -> R:
+        """Does what `Writer.commit` does, with the caller's view and rights."""
         return await self.leading().writer.commit(plan, self, request_id)
 
-    async def apply(self, plan: Callable[[Store, int, Callable[[], str]], tuple[R, TransactionBuilder]]) -> R:
-        """The same for a planner that gives its value first."""
-        return (await self.commit(lambda store, now, new_id: swapped(plan(store, now, new_id))))[0]
+    async def commit_with_revision(self, plan: Plan[R], request_id: str = "") -> tuple[R, int]:
+        return await self.leading().writer.commit_with_revision(plan, self, request_id)
 
-    async def change(self, plan: Callable[[Store], TransactionBuilder]) -> None:
-        """The same for a plan that needs only the store and has no value."""
-        await self.commit(lambda store, _now, _id: (plan(store), None))
+    async def change_own_account(self, plan: Plan[None]) -> None:
+        """Commits bookkeeping that needs no right: `plan` gets the whole store, and its writes are not checked."""
 
-    async def change_own_account(self, plan: Callable[[Store, Callable[[], str]], TransactionBuilder]) -> None:
-        """For bookkeeping that needs no right: `plan` gets the whole store, and its writes are not checked."""
-
-        def unless_revoked(
-            store: Store, _now_unix_ms: int, make_id: Callable[[], str]
-        ) -> tuple[TransactionBuilder, None]:
-            rights_of(store, self.caller.peer, clock.unix_ms())
-            return plan(store, make_id), None
+        def unless_revoked(draft: Draft) -> None:
+            rights_of(draft.store, self.caller.peer, clock.unix_ms())
+            plan(draft)
 
         await self.leading().writer.commit(unless_revoked, self.actor)
 
@@ -125,20 +118,17 @@ class Call(VoterContext):
     async def dry_run(self, plan: Plan[R]) -> R:
         """The value that `commit` would give, or its refusal."""
         await self.current_store()
-        return self._checked(plan, self.member.store, clock.unix_ms(), new_id)[1]
+        return self._checked(plan, Draft(self.member.store, clock.unix_ms(), new_id))[1]
 
-    def planned(
-        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
-    ) -> tuple[TransactionBuilder, R]:
-        """For the writer: runs a plan with the rights that the caller has at this moment."""
-        builder, value = self._checked(plan, store, now_unix_ms, make_id)
-        sign_revisions(builder, store, self.actor)
-        return (builder if self.auditor is None else self.auditor.with_record(self, builder, store)), value
+    def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
+        """Runs a plan for the writer, with the rights that the caller has at this moment."""
+        builder, value = self._checked(plan, draft)
+        sign_revisions(builder, draft.store, self.actor)
+        return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
-    def _checked(
-        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
-    ) -> tuple[TransactionBuilder, R]:
+    def _checked(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:
         access = self.access_now()
-        builder, value = plan(planning_view(store, access), now_unix_ms, make_id)
-        check_writes(store, access, builder.changes(store.get))
+        value = plan(draft := Draft(planning_view(whole.store, access), whole.now_unix_ms, whole.new_id))
+        builder = draft.builder()
+        check_writes(whole.store, access, builder.changes(whole.store.get))
         return builder, value

@@ -10,6 +10,7 @@ from copy import deepcopy
 import trio
 
 from daemon.access.accounts import HOUR_MS, voters_of
+from daemon.access.client_renewal import DAY_MS, renewed_end_unix_ms
 from daemon.access.revocation_cache import RevocationMemory
 from daemon.access.rights import actor_of, rights_of
 from daemon.leader.context import VoterContext
@@ -17,16 +18,15 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity import keys
 from daemon.node.identity.authority import cluster_of, open_for_clients
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
-from daemon.node.identity.client_renewal import DAY_MS, renewed_end_unix_ms
 from daemon.node.identity.identity import Identity
 from daemon.node.join_port.limits import Tally
+from daemon.state.draft import Draft
 from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
 from proto.accounts_pb2 import Account
 from proto.formats import tickets
 from proto.process import clock
 from proto.rules.metadata import EXPIRED, REVOKED
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 # On the leader: checks one kind of proof from a client at this address. Raises Refused.
 Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
@@ -90,10 +90,10 @@ class AccountExchange:
         self._exchanges.note(account.meta.id, now_ms)
         if account.invitation_expires_unix_ms:
 
-            def plan(store: Store, now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
-                accepted = deepcopy(_proven(store, request, key, now_unix_ms))
+            def plan(draft: Draft) -> None:
+                accepted = deepcopy(_proven(draft.store, request, key, draft.now_unix_ms))
                 accepted.public_key_sha256, accepted.invitation_expires_unix_ms = keys.public_key_sha256(key), 0
-                return TransactionBuilder().update(accepted), None
+                draft.update(accepted)
 
             await voter.leading().writer.commit(plan, actor_of(account))
             logger.info("%s accepted its invitation from %s", actor_of(account), address)

@@ -18,10 +18,10 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.key_wrapping import cluster_key_for
 from daemon.node.identity.sealing import unseal
 from daemon.node.ids import is_id
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 REVOCATIONS_MAX = 10_000
 RETURNED_AT_ONCE_MAX = 200
@@ -43,19 +43,17 @@ def revocation_id_of(account: Account) -> str:
     return revocation_id(PeerIdentity(PeerKind.OPERATOR, account.meta.name)) if is_operator else account.meta.id
 
 
-def add_revocation(
-    builder: TransactionBuilder, store: Store, account: Account, key: bytes, *, bans: bool = False
-) -> None:
+def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = False) -> None:
     """Never refuses: at the bound, the oldest revocation of an account that is gone makes room. `bans`: who has it
     through OIDC may not log in again."""
-    table = store.table(Revocation)
+    table = draft.store.table(Revocation)
     if revocation_id_of(account) in table:
         return
-    builder.create(_revocation(account, key, bans))
+    draft.create(_revocation(account, key, bans))
     if len(table) >= REVOCATIONS_MAX:
-        spare = [each for each in table if each.meta.id not in store.table(Account) and not is_of_operator(each)]
+        spare = [each for each in table if each.meta.id not in draft.store.table(Account) and not is_of_operator(each)]
         if spare:
-            builder.delete(min(spare, key=lambda each: each.meta.created_unix_ms))
+            draft.delete(min(spare, key=lambda each: each.meta.created_unix_ms))
 
 
 def is_of_operator(revocation: Revocation) -> bool:
@@ -63,15 +61,13 @@ def is_of_operator(revocation: Revocation) -> bool:
     return revocation.meta.name.startswith(f"{PeerKind.OPERATOR.value}/")
 
 
-def plan_return(
-    store: Store, returned: Iterable[Revocation], trusted: bool, key: bytes, now_unix_ms: int
-) -> tuple[TransactionBuilder, list[str]]:
+def plan_return(draft: Draft, returned: Iterable[Revocation], trusted: bool, key: bytes) -> list[str]:
     """Also returns who is revoked again. `trusted`: they come from a voter, which could revoke anybody anyway."""
-    builder, actors = TransactionBuilder(), []
-    accounts = {revocation_id_of(account): account for account in store.table(Account)}
+    actors = []
+    accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}
     for identifier, given in {each.meta.id: each for each in returned}.items():
-        if identifier in store.table(Revocation) or not is_id(identifier):
+        if identifier in draft.store.table(Revocation) or not is_id(identifier):
             continue
         if not trusted and not hmac.compare_digest(given.proof, _proof(given, key)):
             continue
@@ -80,19 +76,19 @@ def plan_return(
         if account is not None:
             if not account.revoked_unix_ms:
                 account = deepcopy(account)
-                account.revoked_unix_ms = now_unix_ms
-                builder.update(account)
+                account.revoked_unix_ms = draft.now_unix_ms
+                draft.update(account)
         elif bans:
-            account = _banned_account(given, names, now_unix_ms)
+            account = _banned_account(given, names, draft.now_unix_ms)
             names.add(account.meta.name)
-            builder.create(account)
+            draft.create(account)
         elif identifier == revocation_id(PeerIdentity(PeerKind.OPERATOR, name)):
             account = Account(meta=objects.Meta(name=name), kind=Account.KIND_OPERATOR)
         else:
             continue  # created after the backup, so nothing was revived
-        builder.create(_revocation(account, key, bans))
+        draft.create(_revocation(account, key, bans))
         actors.append(actor_of(account))
-    return builder, actors
+    return actors
 
 
 def _banned_account(given: Revocation, taken: set[str], now_unix_ms: int) -> Account:

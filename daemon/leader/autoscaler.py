@@ -15,11 +15,11 @@ from daemon.leader.orchestration.services.autoscale import (
 )
 from daemon.leader.orchestration.services.autoscale_loads import Load, Smoothed, loads_of
 from daemon.leader.writer import Writer
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary, RoundFaultBoundary
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 FRESH_S_MAX = 30.0  # older loads count as not known
 CHANGES_MAX = 500  # services in one transaction
@@ -49,11 +49,7 @@ class Autoscaler:
         now_ms = int(self._clock() * 1000)
         loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
         asking = look(store, loads, self._histories, now_ms, self.boundary)
-        await self._writer.carry_out(
-            lambda store, now_unix_ms: plan_autoscale(
-                store, asking, self._histories, now_ms, now_unix_ms, self.boundary
-            )
-        )
+        await self._writer.commit(lambda draft: plan_autoscale(draft, asking, self._histories, now_ms, self.boundary))
 
 
 def scaled(service: objects.Service) -> bool:
@@ -87,22 +83,15 @@ def look(
 
 
 def plan_autoscale(
-    store: Store,
-    asking: Asking,
-    histories: Mapping[str, History],
-    now_ms: int,
-    now_unix_ms: int,
-    boundary: FaultBoundary = NO_BOUNDARY,
-) -> TransactionBuilder:
+    draft: Draft, asking: Asking, histories: Mapping[str, History], now_ms: int, boundary: FaultBoundary = NO_BOUNDARY
+) -> None:
     """The services that are to have another number of tasks, or of which there is news. Pure. `now_ms`: as in the
     histories, whose clock nobody sets."""
-    builder = TransactionBuilder()
     for service_id, (asked, found) in sorted(asking.items()):
-        service = store.get(objects.Service, service_id)
-        if service is None or not scaled(service) or len(builder) >= CHANGES_MAX:
+        service = draft.store.get(objects.Service, service_id)
+        if service is None or not scaled(service) or draft.change_count >= CHANGES_MAX:
             continue
         decision = boundary.run(service_id, decide, service, asked, histories[service_id], now_ms)
-        after = boundary.run(service_id, changed, service, decision, found, now_unix_ms) if decision else None
+        after = boundary.run(service_id, changed, service, decision, found, draft.now_unix_ms) if decision else None
         if after is not None:
-            builder.update(after)
-    return builder
+            draft.update(after)

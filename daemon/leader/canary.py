@@ -11,13 +11,13 @@ from daemon.leader.orchestration.services.canary import Look, look_at
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
 from daemon.state.services import is_checked
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary, RoundFaultBoundary
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 FRESH_S_MAX = 15.0  # older values count as not known
 BAD_MS_MAX = 6_000  # then it goes back
@@ -41,42 +41,33 @@ class Judge:
         bad = [key for key, look in self.looks.items() if look.state == objects.CHECK_STATE_BAD]
         self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
 
-    def plan(self, store: Store, now_ms: int, now_unix_ms: int) -> TransactionBuilder:
+    def plan(self, draft: Draft, now_ms: int) -> None:
         """What has to be stored of it. Changes nothing here."""
-        builder = TransactionBuilder()
         for (service_id, generation), look in sorted(self.looks.items()):
-            service = store.get(objects.Service, service_id)
+            service = draft.store.get(objects.Service, service_id)
             if service is None or service.generation != generation or not is_checked(service):
                 continue
             since_ms = self.bad_since_ms.get((service_id, generation))
             if since_ms is not None and now_ms - since_ms >= BAD_MS_MAX:
-                back = self.boundary.run(service_id, _go_back, store, service, look.message, now_unix_ms)
-                builder.extend(back or TransactionBuilder())
+                self.boundary.run(service_id, _go_back, draft, service, look.message)
             elif look.state != service.rollout.check_state or not service.rollout.check_message:
-                after = objects.Service()
-                after.CopyFrom(service)
+                after = draft.edit(service)
                 after.rollout.check_state, after.rollout.check_message = look.state, look.message
-                builder.update(after)
-        return builder
 
 
-def _go_back(store: Store, service: objects.Service, words: str, now_unix_ms: int) -> TransactionBuilder:
+def _go_back(draft: Draft, service: objects.Service, words: str) -> None:
     """To the version before; where that cannot be, nothing more is replaced."""
-    builder = TransactionBuilder()
     try:
         revision = find_revision(service)
-        _, changes = plan_revert(store, LeasePool(store), service, revision, now_unix_ms, words)
+        _, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, words)
     except Refused as refused:
         if service.rollout.state == objects.Rollout.STATE_FAILED:
-            return builder
-        after = objects.Service()
-        after.CopyFrom(service)
+            return
+        after = draft.edit(service)
         after.rollout.state = objects.Rollout.STATE_FAILED
         after.rollout.message = f"{words}; {refused.message}"
-        builder.update(after)
     else:
-        changes.into(builder)
-    return builder
+        changes.into(draft)
 
 
 class RolloutChecks:
@@ -98,4 +89,4 @@ class RolloutChecks:
         now_ms = int(self._clock() * 1000)
         loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
         self._judge.look(self._writer.store, loads, now_ms)
-        await self._writer.carry_out(lambda store, now_unix_ms: self._judge.plan(store, now_ms, now_unix_ms))
+        await self._writer.commit(lambda draft: self._judge.plan(draft, now_ms))

@@ -3,45 +3,43 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from copy import deepcopy
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
+from daemon.state.draft import Draft
 from daemon.state.usage import Holdings, sized_bytes
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import TenantDiskUse
 from proto.process import beat
 from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 
 
 def accounting_loop(voter: VoterContext) -> Loop:
     async def work() -> None:
         leading = voter.leading()
-        await leading.writer.carry_out(lambda store, _: plan_disk_use(store, leading.sessions.written))
+        await leading.writer.commit(lambda draft: plan_disk_use(draft, leading.sessions.written))
 
     return Loop("disk use of tenants", beat.CALM_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated)
 
 
-def plan_disk_use(store: Store, reported: Mapping[str, Mapping[str, int]]) -> TransactionBuilder:
+def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:
     """`reported`: by node id, the bytes of each tenant. Other hosts keep their stored figures."""
-    builder, nodes, held = TransactionBuilder(), store.table(objects.Node), Holdings(store, "")
+    nodes, held = draft.store.table(objects.Node), Holdings(draft.store, "")
     by_tenant: dict[str, dict[str, int]] = {}
     for node_id, amounts in reported.items():
         for name, amount in amounts.items():
             by_tenant.setdefault(name, {})[node_id] = amount
-    for tenant in store.table(objects.Tenant).where(_is_isolated):
+    for tenant in draft.store.table(objects.Tenant).where(_is_isolated):
         name, stored = tenant.meta.name, tenant.disk_use.written_bytes
         figures = {each: stored[each] for each in stored if each not in reported} | by_tenant.get(name, {})
         use = TenantDiskUse(
             written_bytes={node_id: amount for node_id, amount in figures.items() if node_id in nodes and amount > 0},
             sized_bytes=sized_bytes(held.of(name)) if tenant.quota.HasField("disk_bytes") else 0,
         )
-        if use != tenant.disk_use and builder.size_bytes < PLAN_BYTES_MAX:
-            after = deepcopy(tenant)
+        if use != tenant.disk_use and draft.size_bytes < PLAN_BYTES_MAX:
+            after = draft.edit(tenant)
             after.disk_use.CopyFrom(use)
-            builder.update(after)
-    return builder
 
 
 def _is_isolated(tenant: objects.Tenant) -> bool:

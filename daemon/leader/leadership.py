@@ -228,7 +228,7 @@ class Leadership:
     def _loops(self, leading: Leading) -> list[Loop]:
         """Everything that a leader does by itself."""
         writer, sessions, liveness, waking_s = leading.writer, leading.sessions, leading.liveness, leading.waking.now
-        commit, loads = writer.carry_out, sessions.loads
+        commit, loads = writer.commit, sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
         voters = Voters(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         orchestrator, weighing = leading.orchestrator, RoundFaultBoundary("load balancing")
@@ -236,18 +236,18 @@ class Leadership:
         autoscaler, canaries = Autoscaler(writer, loads, waking_s), RolloutChecks(writer, loads, waking_s)
 
         async def encrypt() -> float | None:
-            await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))
+            await commit(lambda draft: plan_encryption(draft, sessions.cluster_network_revision()))
             return None if is_settled(writer.store, clock.unix_ms()) else CLOSE_LOOK_S
 
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
 
         async def lease_imports() -> None:
-            await commit(lambda store, _: plan_import_addresses(store))
+            await commit(plan_import_addresses)
 
         async def weigh() -> None:
             if loads.fresh():
-                await commit(lambda store, _: plan_weights(store, loads.fresh(), weighing))
+                await commit(lambda draft: plan_weights(draft, loads.fresh(), weighing))
 
         return [
             Loop("host reports", 0, sessions.commit_reports),

@@ -11,11 +11,10 @@ import trio
 
 from daemon.leader.writer import Writer
 from daemon.node.host.conditions import left_since_unix_ms
+from daemon.state.draft import Draft
 from daemon.state.migration import wanted_at_all
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import RoundFaultBoundary
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 if TYPE_CHECKING:
     from daemon.leader.orchestration.balancing.rebalance import Round
@@ -45,9 +44,7 @@ class Rebalancer:
             return
         from daemon.leader.orchestration.balancing.eviction import plan_relief
 
-        await self._writer.commit(
-            lambda store, now, new_id: (plan_relief(store, now, new_id, self.relief), None), actor="leader"
-        )
+        await self._writer.commit(lambda draft: plan_relief(draft, self.relief))
 
     async def work(self) -> float | None:
         """Looks for one move; seconds until the next look, or None where the cluster wants no moves."""
@@ -67,13 +64,9 @@ class Rebalancer:
 
         ends_s = trio.current_time() + AT_ONCE_S_MAX
 
-        def plan_now(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Look]:
-            round_ = self._round or Round()
-            look = plan_rebalancing(
-                store, now_unix_ms, new_id, round_, lambda: trio.current_time() > ends_s, self.boundary
-            )
-            return look.builder, look
+        def plan_now(draft: Draft) -> Look:
+            return plan_rebalancing(draft, self._round or Round(), lambda: trio.current_time() > ends_s, self.boundary)
 
-        look, _ = await self._writer.commit(plan_now, actor="leader")
+        look = await self._writer.commit(plan_now)
         self._round = look.round
         return look.again_unix_ms

@@ -18,7 +18,7 @@ from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level.plan import too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
 from daemon.leader.load_weights.controller import Loads
-from daemon.leader.reports.plan import plan_some
+from daemon.leader.reports.plan import plan_reports
 from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc import heartbeats
@@ -287,9 +287,7 @@ class Sessions:
         try:
             complete = False
             while not complete:
-                complete, _ = await self._writer.commit(
-                    lambda store, now, _: plan_some(store, reports, now), actor="leader"
-                )
+                complete = await self._writer.commit(lambda draft: plan_reports(draft, reports))
         except Exception:
             for reported in batch:  # they report everything again in their next session
                 reported.session.scope.cancel()

@@ -16,13 +16,14 @@ from collections.abc import Callable, Mapping
 
 from daemon.leader.writer import Writer
 from daemon.state.claims import is_leased, live_copies
+from daemon.state.draft import Draft
 from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest
 from raft.cluster_level import level_of
 from raft.features import DATA_LEVEL
 from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 from spec.volumes.storage import Can, capabilities
 from storage.fence import WATCHDOG_S
 
@@ -70,7 +71,7 @@ class VolumeLeases:
         left_s = {key: at_s + self._patience_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
         self._over = {key for key in leased if key in self._over or left_s[key] <= 0}
         if self._over:
-            await self._writer.carry_out(self._expire)
+            await self._writer.commit(self._expire)
         # A renewal may shorten an extended lease.
         soonest_s = (min(left_s[key], self._patience_s(each, each.claim.lease_ms)) for key, each in leased.items())
         return max(min(soonest_s), 0) if leased else None
@@ -81,20 +82,19 @@ class VolumeLeases:
         watchdog = self._watchdogs.get(volume.node_id, True)
         return lease_ms / 1000 * DRIFT + MARGIN_S + (WATCHDOG_S if watchdog else 0)
 
-    def _expire(self, store: Store, now_unix_ms: int) -> TransactionBuilder:
-        builder = TransactionBuilder()
+    def _expire(self, draft: Draft) -> None:
         for key in sorted(self._over):
-            stored = store.get(Volume, key[0])
-            if stored is not None and is_leased(stored) and _key(stored) == key and builder.size_bytes < PLAN_BYTES_MAX:
-                volume = Volume()
-                volume.CopyFrom(stored)
+            stored = draft.store.get(Volume, key[0])
+            if stored is not None and is_leased(stored) and _key(stored) == key and draft.size_bytes < PLAN_BYTES_MAX:
+                volume = draft.edit(stored)
                 silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewed[key][0])
-                volume.claim.state, volume.claim.heard_unix_ms = Claim.STATE_EXPIRED, now_unix_ms - int(silent_s * 1000)
-                if level_of(store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
+                volume.claim.state, volume.claim.heard_unix_ms = (
+                    Claim.STATE_EXPIRED,
+                    draft.now_unix_ms - int(silent_s * 1000),
+                )
+                if level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
                     wait_ms = math.ceil(self._patience_s(volume, volume.claim.lease_ms) * 1000)
                     volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
-                builder.update(volume)
-        return builder
 
 
 def _longest_ms(store: Store, volume: Volume) -> int:

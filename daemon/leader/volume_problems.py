@@ -1,4 +1,4 @@
-"""The leader's loop that stores with each volume what it lacks. Events follow from the changes."""
+"""The leader's loop that stores with each volume what it lacks. Events follow from the draft."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from daemon.leader.writer import Writer
 from daemon.state.draft import Draft
 from proto.objects_pb2 import Volume
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 SETTLE_S = 10.0  # how long a transient problem must last
 EXAMINE_INTERVAL_S = 2.0  # at least, however often volumes change
@@ -37,17 +35,17 @@ class VolumeProblems:
             await trio.to_thread.run_sync(
                 importlib.import_module, "daemon.leader.orchestration.placement.volume_problems"
             )
-            await self._writer.carry_out(self.plan)
+            await self._writer.commit(self.plan)
 
-    def plan(self, store: Store, now_unix_ms: int) -> TransactionBuilder:
+    def plan(self, draft: Draft) -> None:
         """No operations while no problem begins, changes or ends."""
         from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
 
-        around, now_s = Surroundings(store, now_unix_ms, self._takeovers), self._clock()
+        around, now_s = Surroundings(draft.store, draft.now_unix_ms, self._takeovers), self._clock()
         if now_s - self._examined_s >= EXAMINE_INTERVAL_S:
             self._examined_s = now_s
             around.examine_takeovers(self.boundary)
-        changes, seen_since_s = Draft(store, now_unix_ms, str), {}
+        seen_since_s = {}
         for volume in around.suspects():
             if (problems := self.boundary.run(volume.meta.id, problems_of, volume, around)) is None:
                 continue
@@ -61,9 +59,8 @@ class VolumeProblems:
                     or now_s - seen_since_s[key] >= SETTLE_S
                 ):
                     lasting.append(problem)
-            if lasting != [*volume.problems] and not changes.full:
-                edited = changes.edit(volume)
+            if lasting != [*volume.problems] and not draft.full:
+                edited = draft.edit(volume)
                 edited.ClearField("problems")
                 edited.problems.extend(lasting)
         self._seen_since_s = seen_since_s
-        return changes.builder()

@@ -20,6 +20,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 import trio
 
 from daemon.node.errors import Kind, NotLeading, Refused
+from daemon.state.draft import Draft, Plan
 from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.cluster_level import too_early
@@ -31,7 +32,6 @@ from raft.transaction import TransactionBuilder, chained, chained_version
 logger = logging.getLogger(__name__)
 
 R = TypeVar("R")
-Plan = Callable[[Store, int, Callable[[], str]], tuple[TransactionBuilder, R]]
 Check = Callable[[Store, TransactionBuilder], None]  # of every change; raises Refused
 PROPOSE_TIMEOUT_S = 10.0
 CONFLICT_TRIES_MAX = 5
@@ -51,20 +51,13 @@ UNKNOWN = (
 )
 
 
-def swapped(planned: tuple[R, TransactionBuilder]) -> tuple[TransactionBuilder, R]:
-    """The order that `Writer.commit` wants, from planners that give their value first."""
-    return planned[1], planned[0]
-
-
 class Author(Protocol):
     """Somebody whose changes are limited by their rights (daemon/access/call.py)."""
 
     @property
     def actor(self) -> str: ...
 
-    def planned(
-        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
-    ) -> tuple[TransactionBuilder, R]:
+    def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
         """Runs `plan` on what the author may see. Raises Refused where it changes what the author may not."""
 
 
@@ -103,14 +96,20 @@ class Writer:
     def changes_waiting(self) -> int:
         return len(self._waiting)
 
-    async def commit(self, plan: Plan[R], actor: str | Author, request_id: str = "") -> tuple[R, int]:
-        """Runs `plan(store, now_unix_ms, new_id)` and commits what it built; its value and the revision.
+    async def commit(self, plan: Plan[R], actor: str | Author = "leader", request_id: str = "") -> R:
+        """Runs `plan(draft)`, commits the draft and returns the plan's value.
 
         `actor` is a name only where the cluster acts on its own behalf, or on that of a host.
 
         `plan` must not keep the store's objects, and cannot wait for anything. A plan without operations commits
         nothing. Planned anew where something changed meanwhile. Raises Refused, also with what `plan` raised.
         """
+        return (await self.commit_with_revision(plan, actor, request_id))[0]
+
+    async def commit_with_revision(
+        self, plan: Plan[R], actor: str | Author = "leader", request_id: str = ""
+    ) -> tuple[R, int]:
+        """Does what `commit` does, and also returns the store's revision after it."""
         if len(self._waiting) >= WAITERS_MAX:
             raise Refused("the leader has too many changes waiting; try again", Kind.UNAVAILABLE)
         for attempt in range(CONFLICT_TRIES_MAX):
@@ -128,10 +127,6 @@ class Writer:
             if revision is not None:
                 return cast(R, change.value), revision
         raise Refused("the objects were changed again and again meanwhile; try again", Kind.UNAVAILABLE)
-
-    async def carry_out(self, plan: Callable[[Store, int], TransactionBuilder]) -> None:
-        """Commits what `plan(store, now_unix_ms)` builds, on the leader's own behalf. Raises Refused."""
-        await self.commit(lambda store, now, _: (plan(store, now), None), actor="leader")
 
     def has_committed(self, request_id: str) -> bool:
         """Whether a caller's request was carried out before: its answer was lost, and it is asked for again."""
@@ -190,11 +185,12 @@ class Writer:
     def _planned(self, change: _Change[Any]) -> Transaction | None:
         change.refusal = None
         try:
-            actor, given = change.actor, (self.store, self._now_unix_ms(), self._new_id)
+            actor, draft = change.actor, Draft(self.store, self._now_unix_ms(), self._new_id)
             if isinstance(actor, str):
-                builder, change.value = change.plan(*given)
+                change.value = change.plan(draft)
+                builder = draft.builder()
             else:
-                (builder, change.value), actor = actor.planned(change.plan, *given), actor.actor
+                (builder, change.value), actor = actor.run_plan(change.plan, draft), actor.actor
             if not len(builder):
                 return None
             self._check(self.store, builder)

@@ -1,4 +1,6 @@
-"""One pass of planning: the store as it is, with the changes of the plan laid over it.
+"""Collects the changes of a plan, and shows the store with those changes laid over it.
+
+A plan is a function `plan(draft, ...) -> value`. `Writer.commit` runs it and commits the draft.
 
 Planners read and change through the draft, so that a later step of the same pass sees what an earlier one
 decided; each object ends up in the transaction at most once, and only if it really differs.
@@ -35,6 +37,7 @@ Keyed = tuple[tuple[str, str], objects.Task]  # after its key in the plan
 
 CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
 WHOLE_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
+_MESSAGES = {kind.message.__name__: kind.message for kind in KINDS}
 
 
 class Draft:
@@ -43,13 +46,12 @@ class Draft:
     def __init__(
         self, store: Store, now_unix_ms: int, new_id: Callable[[], str], boundary: FaultBoundary = NO_BOUNDARY
     ) -> None:
-        self._boundary = boundary
+        self.boundary = boundary
         # While a step runs in `isolate`: what the plan had of each object that the step has touched, with a copy of it.
         self._undo: dict[tuple[str, str], tuple[Message | None, Message | None] | None] | None = None
         self.store = store
         self.now_unix_ms = now_unix_ms
         self.new_id = new_id
-        self.leases = LeasePool(store)
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
         self._stored: dict[tuple[str, int | None], list[Keyed]] = {}  # tasks by service and slot; None: all slots
@@ -57,6 +59,34 @@ class Draft:
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
+        self._checked: list[Message] = []
+        self._level = 1
+
+    @cached_property
+    def leases(self) -> LeasePool:
+        return LeasePool(self.store)
+
+    @property
+    def change_count(self) -> int:
+        """Counts the objects that the plan has touched, also those that it has left as they were."""
+        return len(self._changed)
+
+    def scratch(self) -> Draft:
+        """Returns an empty draft of the same store, for trying changes that are not to be committed."""
+        return Draft(self.store, self.now_unix_ms, self.new_id)
+
+    def discard(self) -> None:
+        """Drops all changes. The plan must end after this."""
+        self._changed.clear()
+        self._checked.clear()
+
+    def needs(self, feature_level: int) -> None:
+        """Has the transaction refused in a cluster below this feature level."""
+        self._level = max(self._level, feature_level)
+
+    def check(self, stored: Message) -> None:
+        """Commits the plan only if this object is still as it was read."""
+        self._checked.append(stored)
 
     @cached_property
     def pools(self) -> Pools:
@@ -89,11 +119,11 @@ class Draft:
     @property
     def full(self) -> bool:
         """No further change should be begun in this pass."""
-        return len(self._changed) >= CHANGES_MAX or self._weighed_bytes() >= PLAN_BYTES_MAX
+        return len(self._changed) >= CHANGES_MAX or self.size_bytes >= PLAN_BYTES_MAX
 
     def has_room(self, size_bytes: int) -> bool:
         """Whether changes of that size, which must be made together, fit into this pass; into an empty one any do."""
-        return not self._changed or self._weighed_bytes() + size_bytes <= WHOLE_BYTES_MAX
+        return not self._changed or self.size_bytes + size_bytes <= WHOLE_BYTES_MAX
 
     def isolate(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
         """Runs a step for one object. If it raises, or makes the plan too large to commit, its changes are undone, the
@@ -103,7 +133,7 @@ class Draft:
 
         def run() -> T | None:
             result = step(*arguments)
-            if self._undo and (self._weighed_bytes() > WHOLE_BYTES_MAX or len(self._changed) > OPERATIONS_MAX):
+            if self._undo and (self.size_bytes > WHOLE_BYTES_MAX or len(self._changed) > OPERATIONS_MAX):
                 self._require_committable()
             return result
 
@@ -112,7 +142,7 @@ class Draft:
             self._bytes, self._unweighed = weighed
 
         try:
-            return self._boundary.plan(owner_id, run, roll_back)
+            return self.boundary.plan(owner_id, run, roll_back)
         finally:
             self._undo = None
 
@@ -206,22 +236,24 @@ class Draft:
                 yield after
 
     def builder(self) -> TransactionBuilder:
-        """The transaction of everything that differs from the store."""
-        builder = TransactionBuilder()
+        """Returns the transaction of everything that differs from the store, in the order of the changes."""
+        builder, everything = TransactionBuilder().needs(self._level), whole(self.store)
         referred = {each.revision_id for each in self._changed.values() if type(each) is objects.Task}
-        for (_, identifier), after in self._changed.items():
-            if after is None or (type(after) is objects.TaskRevision and identifier not in referred):
+        for (name, identifier), after in self._changed.items():
+            if type(after) is objects.TaskRevision and identifier not in referred:
                 continue
-            before = self.store.get(type(after), identifier)
-            if before is None:
+            before = self.store.get(_MESSAGES[name], identifier)
+            if before is None and everything is not self.store and (after is None or meta_of(after).version):
+                before = everything.get(_MESSAGES[name], identifier)  # the plan has read it past the caller's view
+            if after is None:
+                if before is not None:
+                    builder.delete(before)
+            elif before is None:
                 builder.create(after)
             elif before != after:
                 builder.update(after)
-        tables = {kind.message.__name__: kind.message for kind in KINDS}
-        for (name, identifier), after in self._changed.items():
-            before = self.store.get(tables[name], identifier) if after is None else None
-            if before is not None:
-                builder.delete(before)
+        for stored in self._checked:
+            builder.check(stored)
         return builder
 
     def _remember(self, key: tuple[str, str]) -> None:
@@ -245,8 +277,9 @@ class Draft:
         if count > OPERATIONS_MAX or size_bytes > RaftSettings.transaction_bytes_max:
             raise Rejected(f"its next step is too large to commit: {count} objects with {bytes_text(size_bytes)}")
 
-    def _weighed_bytes(self) -> int:
-        """Of what differs from the store. The newest may still change: it is weighed again later."""
+    @property
+    def size_bytes(self) -> int:
+        """Adds up the objects that differ from the store. The newest may still change, so it is weighed again later."""
         newest = 0
         for key in self._unweighed:
             after = self._changed.get(key)
@@ -268,6 +301,15 @@ class Draft:
                 row = [(("Task", task.meta.id), task) for task in table.grouped(slot_of, (service_id, slot))]
             self._stored[service_id, slot] = row
         return row
+
+
+Plan = Callable[[Draft], T]
+
+
+def preview(plan: Plan[object], store: Store, now_unix_ms: int, new_id: Callable[[], str] = str) -> TransactionBuilder:
+    """Returns what a plan would change, without committing it."""
+    plan(draft := Draft(store, now_unix_ms, new_id))
+    return draft.builder()
 
 
 def slot_of(task: objects.Task) -> tuple[tuple[str, int]]:

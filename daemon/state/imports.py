@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.exports import name_of
 from daemon.state.leases import LeasePool
 from daemon.state.rehearsal import is_rehearsal
@@ -14,7 +15,6 @@ from proto.exports_pb2 import Import, PeerGateway, PeerRegion
 from proto.host_pb2 import HostItem
 from proto.regions_pb2 import Region
 from raft.store import ChangeBatch, Store
-from raft.transaction import TransactionBuilder
 
 IMPORT_VIP = objects.Lease.KIND_IMPORT_VIP
 LEASES_AT_ONCE_MAX = 500
@@ -53,17 +53,16 @@ def region_items(store: Store) -> dict[str, HostItem]:
     return {item.key: item for item in items}
 
 
-def plan_import_addresses(store: Store) -> TransactionBuilder:
+def plan_import_addresses(draft: Draft) -> None:
     """The next step to one lease for each import. One that finds the pool full waits, without a name."""
-    builder, pool, leases = TransactionBuilder(), LeasePool(store), _leases(store)
-    regions = store.table(Region).where(has_calls)
+    pool, leases = LeasePool(draft.store), _leases(draft.store)
+    regions = draft.store.table(Region).where(has_calls)
     wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
     for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:
-        builder.delete(leases[holder])
+        draft.delete(leases[holder])
     with contextlib.suppress(Refused):
         for holder in sorted(wanted - leases.keys())[:LEASES_AT_ONCE_MAX]:
-            builder.create(pool.vip(holder, IMPORT_VIP)[0])
-    return builder
+            draft.create(pool.vip(holder, IMPORT_VIP)[0])
 
 
 def _leases(store: Store) -> dict[str, objects.Lease]:

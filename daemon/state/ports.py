@@ -56,7 +56,7 @@ class PortLeases:
                 lease = PortLease(host_port(port), straight_to)
                 self._wanted[lease.name] = (service, lease)
 
-    def settle(self, builder: Changes, leaving: Set[str]) -> None:
+    def settle(self, changes: Changes, leaving: Set[str]) -> None:
         """Adds the changes of leases. `leaving`: ids of services that are removed by this deploy.
 
         Raises Refused: CONFLICT, naming the service that holds a port; EXHAUSTED, where the tenant's quota is."""
@@ -73,17 +73,17 @@ class PortLeases:
             if before is None:
                 lease = self._leases.published_port(wanted, service.meta.id)
                 assert lease is not None  # a port is wanted once per deploy, and nobody holds it
-                builder.create(lease)
+                changes.create(lease)
             elif before.holder_id != service.meta.id:
                 passed = objects.Lease()
                 passed.CopyFrom(before)
                 passed.holder_id = service.meta.id
-                builder.update(passed)
+                changes.update(passed)
         released = set()
         for service in self._services:
             for lease in leases_held_by(self._store, service.meta.id):
                 if lease.kind == objects.Lease.KIND_PUBLISHED_PORT and lease.meta.name not in self._wanted:
-                    builder.delete(lease)
+                    changes.delete(lease)
                     released.add(lease.meta.name)
         tenant = self._services[0].meta.tenant if self._services else ""
         if quota_of(self._store, tenant).HasField("published_ports"):

@@ -4,28 +4,33 @@ from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_networks import ClusterNetworks
+from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
 from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.webhooks import AUDIT, address_problem, level_for
 
 TENANT_WEBHOOKS_MAX = 10  # beside those of the cluster, so that no tenant takes another's place
 INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook sends nothing"
 
 
-def plan_webhook(store: Store, webhook: Webhook) -> TransactionBuilder:
+def plan_webhook(draft: Draft, webhook: Webhook) -> None:
     """Raises Refused."""
     if webhook.confined:
         tenant = tenant_of(webhook)
-        if sum(each.confined and tenant_of(each) == tenant for each in store.table(Webhook)) >= TENANT_WEBHOOKS_MAX:
+        if (
+            sum(each.confined and tenant_of(each) == tenant for each in draft.store.table(Webhook))
+            >= TENANT_WEBHOOKS_MAX
+        ):
             raise Refused(f"tenant {tenant} has {TENANT_WEBHOOKS_MAX} webhooks already; remove one", Kind.EXHAUSTED)
-        if problem := confined_problem(store, webhook.host):
+        if problem := confined_problem(draft.store, webhook.host):
             raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
-    webhook.audit_revision = store.revision if AUDIT in webhook.events else 0
-    builder = TransactionBuilder().create(webhook).needs(level_for(webhook))
-    return builder.needs(ACCESS_LEVEL) if webhook.confined or AUDIT in webhook.events else builder
+    webhook.audit_revision = draft.store.revision if AUDIT in webhook.events else 0
+    draft.create(webhook)
+    draft.needs(level_for(webhook))
+    if webhook.confined or AUDIT in webhook.events:
+        draft.needs(ACCESS_LEVEL)
 
 
 def confined_problem(store: Store, host: str) -> str:

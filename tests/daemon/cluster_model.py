@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from daemon.leader.liveness.plan import Signs
-from daemon.leader.orchestration.plan import Plan
 from daemon.leader.orchestration.work_queue import Agenda
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.reports.task_status import StatusMerge
+from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, ended, gone, serving
 from daemon.workloads.deploy.plan import plan_deploy
@@ -26,6 +26,7 @@ from raft.settings import RaftSettings
 from raft.store import ChangeBatch, Store
 from raft.transaction import TransactionBuilder
 from tests.daemon.full_pass import checked_plan
+from tests.daemon.plans import Pass, run_plan, transaction_of
 
 GIB = 1024**3
 IMAGE = "docker.io/library/web:1"
@@ -99,7 +100,9 @@ class ClusterModel:
         self.apply(TransactionBuilder().update(after))
 
     def deploy(self, app: control.AppSpec, origin: objects.Origin | None = None) -> control.PlanAppReply:
-        reply, builder, _ = plan_deploy(self.store, app, self.now_unix_ms, self.new_id, origin=origin)
+        (reply, _), builder = run_plan(
+            plan_deploy, Draft(self.store, self.now_unix_ms, self.new_id), app, origin=origin
+        )
         self.apply(builder)
         return reply
 
@@ -108,9 +111,9 @@ class ClusterModel:
         unanswered_s = {node.meta.id: now_s for node in self.store.table(objects.Node)}
         return Signs(last_heard_s, 0.0, first=first, unanswered_s=unanswered_s)
 
-    def plan(self) -> Plan:
+    def plan(self) -> Pass:
         """One pass of the orchestrator, applied. The full pass must come to the same."""
-        planned = checked_plan(self.agenda, self.now_unix_ms, self.new_id)
+        planned = checked_plan(self.agenda, Draft(self.store, self.now_unix_ms, self.new_id))
         self.agenda.committed(planned)
         if len(planned.builder):
             self.apply(planned.builder)
@@ -118,7 +121,7 @@ class ClusterModel:
 
     def host_step(self, only: Iterable[str] | None = None) -> int:
         """Every host that is up takes each of its tasks one step further; the number of tasks that moved."""
-        merge = StatusMerge(self.store, self.now_unix_ms)
+        merge = StatusMerge(Draft(self.store, self.now_unix_ms, str))
         moved = 0
         for task in self.store.table(objects.Task):
             node = self.store.get(objects.Node, task.node_id)
@@ -130,7 +133,7 @@ class ClusterModel:
             if report is not None:
                 moved += 1
                 merge.add(node.meta.id, [report])
-        builder = merge.builder()
+        builder = merge.draft.builder()
         if len(builder):
             self.apply(builder)
         return moved + self._discard_volumes(only)
@@ -145,7 +148,7 @@ class ClusterModel:
             if only is None or node.meta.name in only:
                 reports.append((node.meta.id, HostReport(volumes_discarded=[volume.meta.id])))
         if reports:
-            self.apply(plan_reports(self.store, reports, self.now_unix_ms))
+            self.apply(transaction_of(plan_reports, Draft(self.store, self.now_unix_ms, str), reports))
         return len(reports)
 
     def _next_report(self, task: objects.Task) -> TaskReport | None:

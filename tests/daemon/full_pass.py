@@ -5,12 +5,15 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
-from daemon.leader.orchestration.plan import Plan, plan
+from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.services import clean_slots
 from daemon.leader.orchestration.work_queue import Agenda
+from daemon.state.draft import Draft
+from tests.daemon.plans import Pass, run_pass
 
 _plan_of = Agenda.plan  # the simulated cluster replaces it
 
@@ -24,22 +27,23 @@ def _calm_slots_from(tasks: float) -> Iterator[None]:
         clean_slots.TASKS_MIN = before
 
 
-def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
+def checked_plan(agenda: Agenda, draft: Draft) -> Pass:
     """The agenda's next plan, with the wake-up time of the full one."""
     drawn: list[str] = []
+    now_unix_ms, new_id = draft.now_unix_ms, draft.new_id
 
     def draw() -> str:
         drawn.append(new_id())
         return drawn[-1]
 
-    store = agenda.store
+    store, draft.new_id = agenda.store, draw
     with _calm_slots_from(0):
-        planned = _plan_of(agenda, now_unix_ms, draw)
+        planned = run_pass(partial(_plan_of, agenda), draft)
     if agenda.in_round or planned.more:
         return planned
     with _calm_slots_from(math.inf):
         ids = itertools.chain(drawn, map("missed-{}".format, itertools.count()))
-        full = plan(store, now_unix_ms, ids.__next__, boundary=agenda.boundary)
+        full = run_pass(plan, Draft(store, now_unix_ms, ids.__next__), boundary=agenda.boundary)
     ours, theirs = (
         {(change.table, change.id): change.after for change in each.builder.changes(store.get)}
         for each in (planned, full)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from daemon.state.draft import Draft
 from daemon.workloads.commands.permissions import plan_allow
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, service_spec
+from tests.daemon.plans import run_plan
 
 BIND = Mount.KIND_BIND
 
@@ -34,7 +36,7 @@ def strict_hosts(names: tuple[str, ...] = ("host-1",)) -> ClusterModel:
 
 def allow(model: ClusterModel, node: str = "", **fields: object) -> Permission:
     request = control.AllowRequest(permission=Permission(**fields), node=node)  # type: ignore[arg-type]
-    permission, builder = plan_allow(model.store, request, "operator/anna", 5)
+    permission, builder = run_plan(plan_allow, Draft(model.store, 5, str), request, "operator/anna")
     model.apply(builder)
     return permission
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoint_of
 from daemon.state.task_spec import spec_of
 from daemon.workloads.commands.rollouts import plan_steer
@@ -11,6 +12,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.leader.orchestration.services.replicas import version
+from tests.daemon.plans import run_plan
 
 Request = control.SteerRolloutRequest
 Rollout = objects.Rollout
@@ -46,7 +48,9 @@ def blue_green(number: int, replicas: int = 3, keep_ms: int = 60_000) -> objects
 
 def steer(model: ClusterModel, action: Request.Action.ValueType, **fields: Any) -> str:
     request = Request(service="web", action=action, **fields)
-    (_, message), builder = plan_steer(model.store, model.service("web"), request, model.now_unix_ms)
+    (_, message), builder = run_plan(
+        plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), request
+    )
     model.apply(builder)
     return message
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +15,7 @@ from daemon.node.identity.tokens import create
 from daemon.node.ids import new_id
 from daemon.operations.join.initialise import initialise
 from daemon.operations.join.registration import Registration
+from daemon.state.draft import Draft, Plan
 from net.addresses import tunnel_mac
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
@@ -24,6 +24,7 @@ from proto.process.sockets import Sockets
 from proto.store_pb2 import TransactionResult
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import run_plan
 
 HOUR_MS = 3_600_000
 ADDRESS = "127.0.0.1"
@@ -61,11 +62,11 @@ class SmallCluster:
         if result.code != TransactionResult.OK:
             raise Refused(result.message)
 
-    async def commit(self, plan: Callable[..., tuple[Any, Any]], actor: str) -> tuple[Any, int]:
-        """As daemon.writer.Writer, without consensus."""
-        builder, value = plan(self.store, now_unix_ms(), new_id)
+    async def commit(self, plan: Plan[Any], actor: str = "leader") -> Any:
+        """Does what `Writer.commit` does, without consensus."""
+        value, builder = run_plan(plan, Draft(self.store, now_unix_ms(), new_id))
         self.apply(builder.build(new_id(), actor, now_unix_ms()))
-        return value, self.store.revision
+        return value
 
     async def register(self, request: host_pb2.JoinRequest, address: str) -> host_pb2.JoinReply:
         self.registered_from.append(address)

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.errors import STATUS
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_service
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
@@ -23,6 +24,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 from tests.disorder import judging, stored
 from tests.disorder.clients import app_change, host_change
 from tests.disorder.finishing import activate, finish_step
@@ -66,7 +68,7 @@ class Planners:
                 request.app.ClearField("files")
                 for spec in request.app.services.values():
                     spec.container.ClearField("files")
-                _, builder, _ = plan_deploy(store, request.app, now_unix_ms, cluster.new_id)
+                (_, _), builder = run_plan(plan_deploy, Draft(store, now_unix_ms, cluster.new_id), request.app)
             case "ScaleService":
                 _, builder = plan_scale(store, find_service(store, request.service), request.replicas)
             case "RemoveApp":
@@ -74,9 +76,13 @@ class Planners:
             case "RemoveService":
                 builder = plan_remove_service(store, find_service(store, request.service))
             case "TriggerJob":
-                _, builder = plan_trigger(find_service(store, request.service), now_unix_ms)
+                _, builder = run_plan(
+                    plan_trigger, Draft(store, now_unix_ms, str), find_service(store, request.service)
+                )
             case "SteerRollout":
-                (after, _), builder = plan_steer(store, find_service(store, request.service), request, now_unix_ms)
+                (after, _), builder = run_plan(
+                    plan_steer, Draft(store, now_unix_ms, str), find_service(store, request.service), request
+                )
                 cluster.apply(builder)
                 return control.SteerRolloutReply(service=after)
             case "UpdateNode":

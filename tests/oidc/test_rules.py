@@ -7,11 +7,13 @@ import pytest
 from daemon.access.oidc.claims import matches, matching_rules, mismatch
 from daemon.access.oidc.providers import complete, plan_create_rule
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_VIEWER, Grant
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 
 LOGIN, GITHUB, GITLAB = (
     OidcProvider(meta=objects.Meta(id=name, name=name), kind=OidcProvider.Kind.Value(f"KIND_{name.upper()}"))
@@ -124,7 +126,7 @@ def test_rules_that_are_refused(provider, rule, problem):
     model.apply(TransactionBuilder().create(provider))
     fields = {"meta": objects.Meta(id="r", name="r"), "provider": provider.meta.name, "grant": Grant(role=ROLE_VIEWER)}
     with pytest.raises(Refused, match=problem):
-        plan_create_rule(model.store, OidcRule(**fields | rule))
+        run_plan(plan_create_rule, Draft(model.store, 0, str), OidcRule(**fields | rule))
 
 
 @pytest.mark.parametrize(

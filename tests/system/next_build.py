@@ -51,14 +51,11 @@ _EDITS = {
             "async def raise_feature_level",
             "async def _give_notice(writer: Writer) -> None:\n"
             "    from daemon.node.errors import Refused\n"
-            "    from proto import objects_pb2 as objects\n"
-            "    from raft.transaction import TransactionBuilder\n\n"
+            "    from proto import objects_pb2 as objects\n\n"
             '    notice = objects.FutureNotice(meta=objects.Meta(id="n", name="n"), text="all understand this")\n'
             "    if writer.store.get(objects.FutureNotice, 'n') is None:\n"
             "        try:\n"
-            "            await writer.commit(\n"
-            "                lambda _store, _now, _id: (TransactionBuilder().create(notice), None), 'leader'\n"
-            "            )\n"
+            "            await writer.commit(lambda draft: draft.create(notice))\n"
             "        except Refused as refused:\n"
             '            logger.warning("no notice yet: %s", refused.message)\n\n\n'
             "async def raise_feature_level",

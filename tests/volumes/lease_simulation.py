@@ -17,6 +17,7 @@ from daemon.agent.volumes.promises import Promises
 from daemon.leader.reports.volumes import merge_report
 from daemon.leader.volume_leases import DRIFT, MARGIN_S, VolumeLeases
 from daemon.state import claims
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.nodes_pb2 import DaemonLife
 from proto.storage_pb2 import Claim, VolumeReport
@@ -24,6 +25,7 @@ from raft.features import DATA_LEVEL
 from raft.transaction import TransactionBuilder
 from storage import holds
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 ID = "volume"
 LEADER = "leader"  # as an end of a link
@@ -183,8 +185,8 @@ class World(ClusterModel):
     def elect(self) -> None:
         self.leases = VolumeLeases(self, lambda: self.now_s, {})
 
-    async def carry_out(self, plan) -> None:
-        if len(builder := plan(self.store, self.now_unix_ms)):
+    async def commit(self, plan) -> None:
+        if len(builder := transaction_of(plan, Draft(self.store, self.now_unix_ms, str))):
             self.apply(builder)
             self.history.append(self.volume)
 

@@ -92,7 +92,7 @@ class _CallAudit:
             self._too_large = record  # the writer may add an operation too
             return builder
         self._in_changes.append(record.meta.id)
-        return TransactionBuilder().extend(builder).create(record)  # a plan may give the same builder again
+        return builder.create(record)
 
     async def record_action(self, call: Call, subjects: Sequence[Any]) -> None:
         self._call, self._acted = call, True

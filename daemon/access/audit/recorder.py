@@ -20,13 +20,13 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.host.disk_space import is_full
 from daemon.node.ids import new_id
 from daemon.node.rpc.errors import refusal
+from daemon.state.draft import Draft
 from proto.audit_pb2 import AuditRecord, StoreAuditRequest
 from proto.process import clock
 from proto.process.grpc_trio import call
 from raft.cluster_level import level_of
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.audit import record_line
 
 logger = logging.getLogger(__name__)
@@ -104,12 +104,10 @@ class Recorder:
     async def commit(self, records: Sequence[AuditRecord]) -> None:
         """On the leader; harmless to repeat. Raises Refused."""
 
-        def plan(store: Store, _now: int) -> TransactionBuilder:
-            builder = TransactionBuilder()
+        def plan(draft: Draft) -> None:
             for record in records:
-                if record.meta.id not in store.table(AuditRecord):
-                    builder.create(record)
-            return builder
+                if record.meta.id not in draft.store.table(AuditRecord):
+                    draft.create(record)
 
         writer = self._voter.leading().writer
         if self._is_disk_full():
@@ -119,7 +117,7 @@ class Recorder:
             self._full_disk_bytes = size_bytes
         else:
             self._full_disk_bytes = 0
-        await writer.carry_out(plan)
+        await writer.commit(plan)
 
     async def run(self) -> None:
         """Until cancelled."""

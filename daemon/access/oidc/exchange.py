@@ -19,13 +19,12 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
 from daemon.node.identity.field_sealing import opened_field
 from daemon.node.identity.sealing import SealBroken, seal, unseal
+from daemon.state.draft import Draft
 from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
 from proto.accounts_pb2 import Account
 from proto.formats.envelopes import Envelopes
 from proto.oidc_pb2 import OidcProvider, OidcReply, OidcSession, OidcStep
 from proto.process import clock
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 _WAITS = {"authorization_pending": OidcReply.OUTCOME_PENDING, "slow_down": OidcReply.OUTCOME_SLOW_DOWN}
 _ENDS = {
@@ -159,12 +158,12 @@ class OidcExchange:
     async def _admit(self, attempt: _Attempt, claims: Claims, account_id: str = "") -> Account:
         """`account_id`: the only one that may be extended."""
 
-        def plan(store: Store, now_unix_ms: int, _id: object) -> tuple[TransactionBuilder, Account | Refused]:
-            if account_id and account_id not in store.table(Account):
+        def plan(draft: Draft) -> Account | Refused:
+            if account_id and account_id not in draft.store.table(Account):
                 raise Refused("the account of this login was removed", Kind.DENIED)
-            return plan_login(store, attempt.issuer.provider, claims, now_unix_ms)
+            return plan_login(draft, attempt.issuer.provider, claims)
 
-        account, _ = await self._voter.leading().writer.commit(plan, "leader")
+        account = await self._voter.leading().writer.commit(plan)
         if isinstance(account, Refused):
             raise account
         attempt.actor = actor_of(account)

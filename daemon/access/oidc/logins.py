@@ -12,10 +12,10 @@ from daemon.access.oidc.claims import Claims, job_of, matching_rules, mismatch, 
 from daemon.access.oidc.providers import find_provider, rule_ids, rules_of, without_rules
 from daemon.access.rights import actor_of, revoked
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account, Grant, OidcIdentity
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 NAME_CLAIMS = ("preferred_username", "email", "nickname", "name")
 NAME_CHARACTERS_MAX = 36  # with a number and the provider's name, at most 63
@@ -30,14 +30,13 @@ def wanted_claims(store: Store, provider: OidcProvider) -> list[str]:
     return sorted(wanted | ({"email_verified"} if "email" in wanted else set()))
 
 
-def plan_login(
-    store: Store, verified_by: OidcProvider, claims: Claims, now_unix_ms: int
-) -> tuple[TransactionBuilder, Account | Refused]:
+def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Account | Refused:
     """Creates or extends the account. A person whom no rule admits any more is refused, and loses what they had.
 
     Jobs of one subject can meet different rules, as GitHub's subject names the environment in place of the branch.
     They get an account for each set of rules, so that none has another's grants."""
-    provider, builder = find_provider(store, verified_by.meta.name), TransactionBuilder()
+    store = draft.store
+    provider = find_provider(store, verified_by.meta.name)
     if provider != verified_by:
         raise Refused(f"provider {provider.meta.name} was changed meanwhile; try again", Kind.UNAVAILABLE)
     identity = OidcIdentity(issuer=provider.issuer, subject=claims["sub"], provider_id=provider.meta.id)
@@ -55,23 +54,25 @@ def plan_login(
     before = next((each for each in known if each.oidc == identity and (is_person or rule_ids(each) == ids)), None)
     if not rules:
         if before is not None and rule_ids(before):
-            builder.update(without_rules(before, rule_ids(before), now_unix_ms))
-        return builder, Refused(mismatch(provider, all_rules, claims), Kind.DENIED)
+            draft.update(without_rules(before, rule_ids(before), draft.now_unix_ms))
+        return Refused(mismatch(provider, all_rules, claims), Kind.DENIED)
     if len(rules) > GRANTS_MAX:
         raise Refused(f"{len(rules)} rules match; an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
-    grants, ends_unix_ms = list(map(_grant, rules)), now_unix_ms + provider.valid_ms
+    grants, ends_unix_ms = list(map(_grant, rules)), draft.now_unix_ms + provider.valid_ms
     if before is None:
         kind = Account.KIND_LOGIN if is_person else Account.KIND_PIPELINE
         check_room(store, kind)
         account = new_account(_free_name(store, provider, claims), kind, grants, ends_unix_ms)
         account.oidc.CopyFrom(identity)
-        return builder.create(account), account
+        draft.create(account)
+        return account
     if rule_ids(before) == ids and 0 <= ends_unix_ms - before.expires_unix_ms < EXTENSION_SHARE_MIN * provider.valid_ms:
-        return builder, before
-    account = without_rules(before, rule_ids(before), now_unix_ms)
+        return before
+    account = without_rules(before, rule_ids(before), draft.now_unix_ms)
     account.grants.extend(grants)
     account.expires_unix_ms = ends_unix_ms
-    return builder.update(account), account
+    draft.update(account)
+    return account
 
 
 def _grant(rule: OidcRule) -> Grant:

@@ -14,11 +14,11 @@ from daemon.access.accounts import check_grant
 from daemon.access.oidc.claims import PLATFORMS
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import certificate_pem
+from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.rules.addresses import is_loopback
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.webhooks import address_problem
 
 PROVIDERS_MAX, RULES_MAX = 20, 1000
@@ -107,21 +107,22 @@ def check_new_provider(store: Store, name: str) -> None:
         raise Refused(f"there are {PROVIDERS_MAX} providers already", Kind.EXHAUSTED)
 
 
-def plan_remove_provider(store: Store, name: str) -> tuple[TransactionBuilder, list[str]]:
+def plan_remove_provider(draft: Draft, name: str) -> list[str]:
     """Its accounts go with it, except the revoked: they keep their holders out if the issuer is added again."""
-    provider = find_provider(store, name)
-    builder = TransactionBuilder().delete(provider)
-    for rule in rules_of(store, provider):
-        builder.delete(rule)
-    ended = [each for each in store.table(Account) if each.oidc.provider_id == provider.meta.id]
+    provider = find_provider(draft.store, name)
+    draft.delete(provider)
+    for rule in rules_of(draft.store, provider):
+        draft.delete(rule)
+    ended = [each for each in draft.store.table(Account) if each.oidc.provider_id == provider.meta.id]
     ended = [each for each in ended if not each.revoked_unix_ms]
     for account in ended:
-        builder.delete(account)
-    return builder, sorted(each.meta.name for each in ended)
+        draft.delete(account)
+    return sorted(each.meta.name for each in ended)
 
 
-def plan_create_rule(store: Store, rule: OidcRule) -> TransactionBuilder:
+def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
     """Raises Refused."""
+    store = draft.store
     provider = find_provider(store, rule.provider)
     if not _RULE_NAME.fullmatch(rule.meta.name):
         raise Refused("a rule's name has up to 63 of a-z, 0-9, '.', '_' and '-'")
@@ -136,19 +137,19 @@ def plan_create_rule(store: Store, rule: OidcRule) -> TransactionBuilder:
         raise Refused(f"there is a rule {rule.meta.name} already; remove it first", Kind.CONFLICT)
     if len(store.table(OidcRule)) >= RULES_MAX:
         raise Refused(f"there are {RULES_MAX} rules already", Kind.EXHAUSTED)
-    return TransactionBuilder().create(rule)
+    draft.create(rule)
 
 
-def plan_remove_rule(store: Store, name: str, now_unix_ms: int) -> tuple[TransactionBuilder, list[str]]:
+def plan_remove_rule(draft: Draft, name: str) -> list[str]:
     """Takes its grant from all accounts. Raises Refused (NOT_FOUND)."""
-    rule = store.table(OidcRule).unique("name", name)
+    rule = draft.store.table(OidcRule).unique("name", name)
     if rule is None:
         raise Refused(f"there is no rule {name[:64]!r}; `fairway auth rule ls` lists them", Kind.NOT_FOUND)
-    builder = TransactionBuilder().delete(rule)
-    holders = [each for each in store.table(Account) if rule.meta.id in rule_ids(each)]
+    draft.delete(rule)
+    holders = [each for each in draft.store.table(Account) if rule.meta.id in rule_ids(each)]
     for account in holders:
-        builder.update(without_rules(account, {rule.meta.id}, now_unix_ms))
-    return builder, sorted(each.meta.name for each in holders)
+        draft.update(without_rules(account, {rule.meta.id}, draft.now_unix_ms))
+    return sorted(each.meta.name for each in holders)
 
 
 def rule_ids(account: Account) -> set[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from copy import deepcopy
 from typing import Any
 
@@ -20,6 +20,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.backups import find_target
 from daemon.state.disk_use import check_written_quota
 from daemon.state.domains import check_app_domains
+from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.lookup import find_tenant
 from daemon.state.permissions import permissions_of
@@ -36,7 +37,6 @@ from raft.cluster_level import level_of
 from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL
 from raft.schema import KINDS, Owner
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.kinds import Texts
 from spec.problems import At, Findings
@@ -57,10 +57,9 @@ TENANTS_MAX = 1_000
 NAMES_SHOWN_MAX = 10
 
 
-def plan_create_tenant(
-    store: Store, request: SetTenantRequest, actor: str, now_unix_ms: int, new_id: Callable[[], str]
-) -> tuple[TransactionBuilder, SetTenantReply]:
+def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> SetTenantReply:
     """A tenant that exists and is not isolated is adopted."""
+    store = draft.store
     name, table = request.name, store.table(objects.Tenant)
     if problem := app_name_problem(name):
         raise Refused(f"{name[:64]!r} cannot be the name of a tenant: {problem}")
@@ -71,7 +70,7 @@ def plan_create_tenant(
         raise Refused(f"there is a tenant {name} already; `fairway tenant update {name}` changes it", Kind.CONFLICT)
     if before is None and len(table) >= TENANTS_MAX:
         raise Refused(f"the cluster has {TENANTS_MAX} tenants, the maximum", Kind.EXHAUSTED)
-    after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=new_id(), name=name, tenant=name, format=1)))
+    after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=name, tenant=name, format=1)))
     after.isolated = True
     after.backup_targets[:] = named_targets(store, name) if before is not None else ()
     used: Any = usage_of(Holdings(store, name))
@@ -85,35 +84,39 @@ def plan_create_tenant(
         after.quota.written_bytes = FIRST_WRITTEN_BYTES  # nobody has measured what an adopted tenant needs
     _apply(request, after)
     memory_warnings = limit_memory(store, after, request.clear, has_services=used.services > 0)
-    builder, adoption = _builder_for(request), []
+    _require_level(draft, request)
+    adoption = []
     if before is not None or Holdings(store, name).all(objects.Volume):
         adoption = list(grant_what_is_used(store, after))
-        adopt_images(store, name, builder, new_id)
+        adopt_images(draft, name)
         if kept := permissions_to_keep(store, after):
             for each in kept:
-                each.actor, each.since_unix_ms = actor, now_unix_ms
-            builder.extend(with_permissions(store, [*permissions_of(store), *kept]))
+                each.actor, each.since_unix_ms = actor, draft.now_unix_ms
+            with_permissions(draft, [*permissions_of(store), *kept])
             adoption.append(
                 f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
                 "`fairway allow ls` lists them"
             )
     reply = _reply(store, before or objects.Tenant(), after, adoption)
-    _move_grants(store, after, builder)
-    (builder.create if before is None else builder.update)(after)
+    _move_grants(draft, after)
+    (draft.create if before is None else draft.update)(after)
     reply.warnings.extend(memory_warnings)
-    return builder, reply
+    return reply
 
 
-def plan_update_tenant(store: Store, request: SetTenantRequest) -> tuple[TransactionBuilder, SetTenantReply]:
-    before = find_tenant(store, request.name)
-    after = _with_targets(store, before)
+def plan_update_tenant(draft: Draft, request: SetTenantRequest) -> SetTenantReply:
+    before = find_tenant(draft.store, request.name)
+    after = _with_targets(draft.store, before)
     _apply(request, after)
     if not after.isolated and (keys := [f"--{each.key}" for each in OF_ISOLATED if getattr(after, each.target)]):
         hint = "" if request.name == DEFAULT_TENANT else f"; `fairway tenant create {request.name}` isolates it"
         raise Refused(f"only an isolated tenant takes {', '.join(keys)}, and {request.name} is not isolated{hint}")
-    builder, reply = _builder_for(request), _reply(store, before, after, [])
-    _move_grants(store, after, builder)
-    return builder.update(after) if after != before else builder, reply
+    _require_level(draft, request)
+    reply = _reply(draft.store, before, after, [])
+    _move_grants(draft, after)
+    if after != before:
+        draft.update(after)
+    return reply
 
 
 def _with_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
@@ -122,14 +125,14 @@ def _with_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
     return tenant
 
 
-def _move_grants(store: Store, tenant: objects.Tenant, builder: TransactionBuilder) -> None:
+def _move_grants(draft: Draft, tenant: objects.Tenant) -> None:
     """From `backup_targets` to the targets, which store them. Changes the tenant in place."""
-    builder.extend(plan_grants(store, tenant, tenant.backup_targets))
+    plan_grants(draft, tenant, tenant.backup_targets)
     del tenant.backup_targets[:]
 
 
-def _builder_for(request: SetTenantRequest) -> TransactionBuilder:
-    return TransactionBuilder().needs(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
+def _require_level(draft: Draft, request: SetTenantRequest) -> None:
+    draft.needs(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
 
 
 def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
@@ -205,14 +208,16 @@ def _view(held: Holdings, tenant: objects.Tenant, strictness: Strictness) -> Ten
     )
 
 
-def plan_remove_tenant(store: Store, name: str) -> tuple[TransactionBuilder, RemoveTenantReply]:
+def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     """With all that names it, so that a later tenant of the same name inherits nothing."""
+    store = draft.store
     if find_tenant(store, name).meta.name == DEFAULT_TENANT:
         raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
     held = Holdings(store, name)
     for problem in _still_there(held, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
-    builder, reply = TransactionBuilder().needs(ACCESS_LEVEL), RemoveTenantReply()
+    draft.needs(ACCESS_LEVEL)
+    reply = RemoveTenantReply()
 
     def note(what: str, count: int) -> None:
         reply.removed.extend([f"{what}: {count}"] if count else [])
@@ -221,31 +226,31 @@ def plan_remove_tenant(store: Store, name: str) -> tuple[TransactionBuilder, Rem
         found: list[Any] = held.all(kind.message)
         for stored in found:
             for each in (stored, *leases_held_by(store, stored.meta.id)):
-                builder.delete(each)
+                draft.delete(each)
         if kind.message is not objects.Tenant:
             note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
     for certificate in held.all(Certificate):
-        builder.delete(certificate)
+        draft.delete(certificate)
     kept = [each for each in permissions_of(store) if each.tenant != name]
     if count := len(permissions_of(store)) - len(kept):
-        builder.extend(with_permissions(store, kept))
+        with_permissions(draft, kept)
         note("permissions", count)
     accounts = [deepcopy(each) for each in store.table(Account) if any(grant.tenant == name for grant in each.grants)]
     for account in accounts:
         grants = [grant for grant in account.grants if grant.tenant != name]
         del account.grants[:]
         account.grants.extend(grants)
-        builder.update(account)
+        draft.update(account)
     note("grants of accounts", len(accounts))
     rules = [rule for rule in store.table(OidcRule) if rule.grant.tenant == name]
     for rule in rules:
-        builder.delete(rule)
+        draft.delete(rule)
     note("OIDC rules", len(rules))
-    builder.extend(plan_grants(store, objects.Tenant(meta=objects.Meta(name=name), isolated=True), ()))
+    plan_grants(draft, objects.Tenant(meta=objects.Meta(name=name), isolated=True), ())
     note("grants of backup targets", len(named_targets(store, name)))
     for problem in _policies_of_others(store, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
-    return builder, reply
+    return reply
 
 
 def _still_there(held: Holdings, name: str) -> Iterator[str]:

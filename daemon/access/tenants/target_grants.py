@@ -7,16 +7,15 @@ requests and replies.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from copy import deepcopy
 
 from daemon.state.backups import NOBODY, NOT_ISOLATED, find_target, may_use
+from daemon.state.draft import Draft
 from daemon.state.tenants import grant_hint, name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupTarget
 from proto.objects_pb2 import Tenant, Volume
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.words import names_text
@@ -39,23 +38,22 @@ def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> 
     target.tenants[:] = sorted({*(target.tenants or everybody), *tenants} - {NOBODY})
 
 
-def plan_grants(store: Store, tenant: Tenant, wanted: Iterable[str]) -> TransactionBuilder:
+def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
     """Lets the tenant, as it will be, use exactly these targets. Raises Refused (NOT_FOUND)."""
-    name, builder = tenant.meta.name, TransactionBuilder()
+    store = draft.store
+    name = tenant.meta.name
     wanted_ids = {find_target(store, each).meta.id for each in wanted}
     for before in whole(store).table(BackupTarget):
         is_open = not before.tenants or NOT_ISOLATED in before.tenants
         implied = is_open and not tenant.isolated
         if (implied or name in before.tenants) == (before.meta.id in wanted_ids):
             continue
-        after = deepcopy(before)
+        after = draft.edit(before)
         if before.meta.id in wanted_ids:
             grant_target(store, after, [name])
         else:
             users = {*before.tenants, *_not_isolated(store)} - {NOT_ISOLATED} if implied else {*before.tenants}
             after.tenants[:] = sorted(users - {name}) or [NOBODY]
-        builder.update(after)
-    return builder
 
 
 def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:

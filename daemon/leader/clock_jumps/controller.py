@@ -6,6 +6,7 @@ import math
 
 from daemon.leader.clock_jumps.plan import SKEW_MS_MAX, plan_correction
 from daemon.leader.writer import Writer
+from daemon.state.draft import preview
 from proto.process import clock
 
 
@@ -19,8 +20,8 @@ class ClockJumps:
         if offset_s > self._offset_s - SKEW_MS_MAX / 1000:
             self._offset_s = max(offset_s, self._offset_s)
             return None
-        if len(plan_correction(self._writer.store, clock.unix_ms())):
-            await self._writer.carry_out(plan_correction)
+        if preview(plan_correction, self._writer.store, clock.unix_ms()):
+            await self._writer.commit(plan_correction)
             return 0.0
         self._offset_s = offset_s
         return None

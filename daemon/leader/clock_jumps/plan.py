@@ -16,7 +16,6 @@ from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance
 from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 SKEW_MS_MAX = 5_000  # a smaller difference is waited out
 REPEAT_MS_MIN = 300_000  # no schedule repeats its starts for a smaller one
@@ -38,14 +37,14 @@ _TIMES: Mapping[type[Message], Sequence[str]] = {
 }
 
 
-def plan_correction(store: Store, now_unix_ms: int) -> TransactionBuilder:
+def plan_correction(draft: Draft) -> None:
     """As much as fits into one transaction. Each wait begins again."""
-    draft = Draft(store, now_unix_ms, str)
+    now_unix_ms = draft.now_unix_ms
     for kind, paths in _TIMES.items():
         stored: Any
-        for stored in _ahead(store, now_unix_ms) if kind is objects.Task else store.table(kind):
+        for stored in _ahead(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind):
             if draft.full:
-                return draft.builder()
+                return
             if any(getattr(part, name) > now_unix_ms + SKEW_MS_MAX for part, name in _fields(stored, paths)):
                 for part, name in _fields(draft.edit(stored), paths):
                     if getattr(part, name) > now_unix_ms:
@@ -54,7 +53,6 @@ def plan_correction(store: Store, now_unix_ms: int) -> TransactionBuilder:
                     draft.edit(stored).not_before_unix_ms -= stored.meta.updated_unix_ms - now_unix_ms
             if kind is objects.Service and _is_scheduled_too_far(stored, now_unix_ms):
                 draft.edit(stored).scheduled_to_unix_ms = 0
-    return draft.builder()
 
 
 def _ahead(store: Store, now_unix_ms: int) -> list[objects.Task]:

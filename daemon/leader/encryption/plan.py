@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from daemon.leader.liveness.plan import host_is_up
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 KEY_AGE_MS_DEFAULT = 7 * 24 * 3600 * 1000
 KEY_AGE_MS_MIN = 60 * 1000
@@ -44,20 +44,18 @@ def way_of(state: objects.EncryptionState) -> Way:
     return Way(state.sending, tuple(state.receiving) or (CLEAR,), state.epoch_last)
 
 
-def plan_encryption(store: Store, acknowledged_revision: int, now_unix_ms: int) -> TransactionBuilder:
+def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
     """The next step, if there is one that is safe now. `acknowledged_revision`: every host that is up stands there."""
-    builder = TransactionBuilder()
-    for cluster in store.table(objects.Cluster):
-        way, goal = way_of(cluster.encryption), goal_of(cluster, now_unix_ms)
+    for cluster in draft.store.table(objects.Cluster):
+        way, goal = way_of(cluster.encryption), goal_of(cluster, draft.now_unix_ms)
         if goal == way.sending and not way.others:
             continue
-        nodes = nodes_up(store)
+        nodes = nodes_up(draft.store)
         follows = acknowledged_revision >= revision_to_follow(cluster, nodes)
-        rested = now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
+        rested = draft.now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
         after = step(way, goal, follows=follows, rested=rested, ready=not not_ready(nodes, goal, way.sending))
         if after is not None:
-            builder.update(_at(cluster, after, now_unix_ms))
-    return builder
+            draft.update(_at(cluster, after, draft.now_unix_ms))
 
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:

@@ -34,7 +34,7 @@ class FaultController:
     async def work(self) -> None:
         store, complete = self._writer.store, trio.current_time() >= self._settled_at_s
         if (any(self._reported()) or len(store.table(PlannerFault))) and level_of(store) >= ISOLATION_LEVEL:
-            await self._writer.carry_out(lambda latest, _: plan_faults(latest, self.current(latest), complete=complete))
+            await self._writer.commit(lambda draft: plan_faults(draft, self.current(draft.store), complete=complete))
 
     def _reported(self) -> Iterator[Reported]:
         for boundary in (*self._boundaries, *self._sessions.boundaries):

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from daemon.leader.planner_names import DISTRIBUTION, ORCHESTRATOR
+from daemon.state.draft import Draft
 from daemon.state.history import kind_word_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
@@ -14,7 +15,6 @@ from proto.faults_pb2 import PlannerFault, ReportedFault
 from proto.process.fault_boundary import ERROR_CHARACTERS_MAX
 from raft.schema import KINDS, Owner, owner_of
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 BLOCKING_PLANNERS = frozenset({ORCHESTRATOR, DISTRIBUTION, "proxy", "firewall", "DNS"})
 PLANNER_CHARACTERS_MAX = 40
@@ -72,19 +72,18 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
     return faults
 
 
-def plan_faults(store: Store, wanted: Mapping[str, PlannerFault], *, complete: bool) -> TransactionBuilder:
+def plan_faults(draft: Draft, wanted: Mapping[str, PlannerFault], *, complete: bool) -> None:
     """Makes the store hold the `wanted` faults. It removes others only if every planner has reported (`complete`)."""
-    builder, stored = TransactionBuilder(), store.table(PlannerFault).by_id()
+    stored = draft.store.table(PlannerFault).by_id()
     for fault_id in sorted(wanted.keys() | stored.keys()):
         before, after = stored.get(fault_id), wanted.get(fault_id)
-        if len(builder) >= CHANGES_MAX:
+        if draft.change_count >= CHANGES_MAX:
             break
         if before is None:
-            builder.create(wanted[fault_id])
+            draft.create(wanted[fault_id])
         elif after is None:
             if complete:
-                builder.delete(before)
+                draft.delete(before)
         elif (before.error, before.hosts, before.blocking) != (after.error, after.hosts, after.blocking):
             after.meta.CopyFrom(before.meta)
-            builder.update(after)
-    return builder
+            draft.update(after)

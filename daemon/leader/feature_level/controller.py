@@ -23,8 +23,6 @@ async def raise_feature_level(member: Member, writer: Writer) -> None:
     if not may_rise(writer.store):
         return
     before = level_of(writer.store)
-    wanted, _ = await writer.commit(
-        lambda store, _now, _id: plan_level(store, member.status().voters, FEATURE_LEVEL), "leader"
-    )
+    wanted = await writer.commit(lambda draft: plan_level(draft, member.status().voters, FEATURE_LEVEL))
     if level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
         logger.info("every host knows feature level %d: the cluster is at it now", wanted)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.leader.liveness.plan import host_is_up
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.cluster_level import level_of
 from raft.features import level
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 def known_level(description: objects.NodeDescription) -> int:
@@ -48,17 +48,15 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
     return max(present, min([known, *(known_level(node.description) for node in heard)]))
 
 
-def plan_level(store: Store, voters: Iterable[str], known: int) -> tuple[TransactionBuilder, int]:
+def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:
     """The transaction that raises the cluster to the next level, and that level; no operations where it stays."""
+    store = draft.store
     wanted = next_level(store, voters, known)
-    builder = TransactionBuilder()
     if wanted > level_of(store):
         for cluster in store.table(objects.Cluster):
-            raised = objects.Cluster()
-            raised.CopyFrom(cluster)
+            raised = draft.edit(cluster)
             raised.feature_level = wanted
-            builder.update(raised)
         for node in store.table(objects.Node):
             if node.meta.id in set(voters):  # whose word changes meanwhile makes this plan anew
-                builder.check(node)
-    return builder, wanted
+                draft.check(node)
+    return wanted

@@ -28,11 +28,10 @@ from daemon.leader.liveness.prober import Knocking
 from daemon.leader.loops import CLOSE_LOOK_S
 from daemon.leader.writer import Writer
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
+from daemon.state.draft import Draft
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
 from proto.process.sockets import Sockets
 from proto.rules.paths import AddressOf, as_given
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -84,15 +83,14 @@ class Liveness:
         self._knocking.knock(self._nursery, silent, lambda node: (signs.down_s(node, limits) - limits.down_s) / 2)
         node_ids, full = [node.meta.id for node in suspects], False
 
-        def plan(store: Store, now_unix_ms: int) -> TransactionBuilder:
+        def plan(draft: Draft) -> None:
             nonlocal full
-            nodes = filter(None, map(store.table(Node).get, node_ids))
-            builder = plan_liveness(store, signs, limits, clock(), now_unix_ms, nodes, self.hold_left_s(), blind)
-            full = builder.size_bytes >= HOSTS_BYTES_MAX
-            return builder
+            nodes = filter(None, map(draft.store.table(Node).get, node_ids))
+            plan_liveness(draft, signs, limits, clock(), nodes, self.hold_left_s(), blind)
+            full = draft.size_bytes >= HOSTS_BYTES_MAX
 
         if suspects:
-            await self._writer.carry_out(plan)
+            await self._writer.commit(plan)
         for before in silent:
             node = store.get(Node, before.meta.id)
             if node is not None and node.state == NODE_STATE_DOWN != before.state:

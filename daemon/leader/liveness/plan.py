@@ -29,13 +29,14 @@ from dataclasses import dataclass, field, replace
 from itertools import filterfalse
 
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
+from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_steps import lose_with_host, waits_for
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/operations/upgrade/trial.py)
 HOLD_HOSTS_MIN = 50
@@ -123,31 +124,29 @@ class Signs:
 
 
 def plan_liveness(
-    store: Store,
+    draft: Draft,
     signs: Signs,
     limits: Limits,
     now_s: float,
-    now_unix_ms: int,
     nodes: Iterable[objects.Node] | None = None,
     hold_left_s: float = 0.0,
     blind: bool = False,
-) -> TransactionBuilder:
+) -> None:
     """Marks hosts ready, silent or down, and with a host that goes down its tasks lost, as far as one transaction
     holds that. `nodes`: only these."""
-    builder = TransactionBuilder()
     missed = False
-    for node in store.table(objects.Node) if nodes is None else nodes:
-        if builder.size_bytes >= HOSTS_BYTES_MAX:
+    for node in draft.store.table(objects.Node) if nodes is None else nodes:
+        if draft.size_bytes >= HOSTS_BYTES_MAX:
             break
         if blind and signs.is_overdue(node, now_s, limits) and host_is_up(node):
             continue
         state, why = _judged(node, signs, limits, now_s, bool(hold_left_s))
-        until_unix_ms = 0 if node.held else _awaited_until(node, signs, limits, now_unix_ms)
+        until_unix_ms = 0 if node.held else _awaited_until(node, signs, limits, draft.now_unix_ms)
         held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             why = "not back since the whole cluster stopped; its tasks wait for it"
         elif state == objects.NODE_STATE_DOWN and node.meta.id not in signs.kept_out:
-            until_unix_ms = _held_until(node, hold_left_s, now_unix_ms)
+            until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
             held, why = bool(until_unix_ms), _HELD if until_unix_ms else why
         if node.held and not held and why == node.state_message:
             why = "not heard of"
@@ -155,22 +154,19 @@ def plan_liveness(
         answers = signs.answers(node, now_s, limits)
         if same and (why == node.state_message or node.meta.id not in signs.kept_out):
             if state == objects.NODE_STATE_DOWN and not answers and signs.probe_failed(node.meta.id):
-                _withdraw_absent_tasks(store, builder, node)
+                _withdraw_absent_tasks(draft, node)
             continue
-        after = objects.Node()
-        after.CopyFrom(node)
+        after = draft.edit(node)
         after.state_message, after.awaited_until_unix_ms, after.held = why, until_unix_ms, held
         if state != node.state:
-            after.state, after.state_since_unix_ms = state, now_unix_ms
+            after.state, after.state_since_unix_ms = state, draft.now_unix_ms
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
-            _leave_tasks(store, builder, after, answers, now_unix_ms)
+            _leave_tasks(draft, after, answers)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed, missed = False, True
-        builder.update(after)
     if missed:
-        _spread_again(store, builder)
-    return builder
+        _spread_again(draft)
 
 
 def falling_silent(
@@ -289,47 +285,38 @@ def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int
     return until_unix_ms if now_unix_ms < until_unix_ms else 0
 
 
-def _leave_tasks(
-    store: Store, builder: TransactionBuilder, node: objects.Node, answers: bool, now_unix_ms: int
-) -> None:
+def _leave_tasks(draft: Draft, node: objects.Node, answers: bool) -> None:
     """What becomes of the tasks of a host that is down: they are lost, or wait for it. Of very many the orchestrator
     does the rest (task_steps.py)."""
-    for task in store.table(objects.Task).by("node", node.meta.id):
-        if builder.size_bytes >= PLAN_BYTES_MAX:
+    for task in draft.store.table(objects.Task).by("node", node.meta.id):
+        if draft.size_bytes >= PLAN_BYTES_MAX:
             return
         if ended(task):
             continue
-        after = objects.Task()
-        after.CopyFrom(task)
-        if waits_for(task, node, now_unix_ms):
+        after = draft.edit(task)
+        if waits_for(task, node, draft.now_unix_ms):
             after.status.ready = False
             after.status.message = f"waits for {node.meta.name}, which is not back yet"
         else:
             lose_with_host(after, node, reachable=answers)
-        if after != task:
-            builder.update(after)
 
 
 def _reachable_tasks(store: Store, node: objects.Node) -> list[objects.Task]:
     return [task for task in store.table(objects.Task).by("node", node.meta.id) if task.absence.reachable]
 
 
-def _withdraw_absent_tasks(store: Store, builder: TransactionBuilder, node: objects.Node) -> None:
+def _withdraw_absent_tasks(draft: Draft, node: objects.Node) -> None:
     """The kernel of a host that is down has stopped answering too."""
-    for task in _reachable_tasks(store, node):
-        if builder.size_bytes >= PLAN_BYTES_MAX:
+    for task in _reachable_tasks(draft.store, node):
+        if draft.size_bytes >= PLAN_BYTES_MAX:
             return
-        after = objects.Task()
-        after.CopyFrom(task)
+        after = draft.edit(task)
         after.absence.reachable = False
-        builder.update(after)
 
 
-def _spread_again(store: Store, builder: TransactionBuilder) -> None:
-    for cluster in store.table(objects.Cluster):
+def _spread_again(draft: Draft) -> None:
+    for cluster in draft.store.table(objects.Cluster):
         if cluster.feature_level < WORKLOADS_LEVEL:
             continue  # nothing is moved at that level
-        after = objects.Cluster()
-        after.CopyFrom(cluster)
+        after = draft.edit(cluster)
         after.rebalancing.after_return = True
-        builder.update(after)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 STEPS = (1, 2, 3, 4, 6, 8, 11, 16, 23, 32)  # each about 1.4 times the one before
 AVERAGE = 8
@@ -26,20 +26,14 @@ def is_weighed(service: objects.Service) -> bool:
     return service.spec.balance.policy == objects.BALANCE_POLICY_LEAST_LOADED
 
 
-def plan_weights(
-    store: Store, loads: Mapping[str, TaskLoad], boundary: FaultBoundary = NO_BOUNDARY
-) -> TransactionBuilder:
+def plan_weights(draft: Draft, loads: Mapping[str, TaskLoad], boundary: FaultBoundary = NO_BOUNDARY) -> None:
     """`loads` by task, those that are fresh. No operations where nothing changes."""
-    builder = TransactionBuilder()
-    for service in store.table(objects.Service).where(is_weighed):
-        for task, weight in boundary.run(service.meta.id, _new_weights, store, service, loads) or ():
-            if len(builder) >= CHANGES_MAX:
-                return builder
-            after = objects.Task()
-            after.CopyFrom(task)
+    for service in draft.store.table(objects.Service).where(is_weighed):
+        for task, weight in boundary.run(service.meta.id, _new_weights, draft.store, service, loads) or ():
+            if draft.change_count >= CHANGES_MAX:
+                return
+            after = draft.edit(task)
             after.status.balance_weight = weight
-            builder.update(after)
-    return builder
 
 
 def _new_weights(

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 import trio
 
+from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
 from proto.process import beat
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from raft.store import Change, ChangeBatch, Store
-from raft.transaction import TransactionBuilder
 
 if TYPE_CHECKING:
-    from daemon.leader.orchestration.plan import Plan
+    from daemon.leader.orchestration.plan import PassResult
     from daemon.leader.orchestration.sweep import Sweep
     from daemon.leader.orchestration.work_queue import Agenda
 
@@ -33,8 +33,6 @@ SLICE_EVERY_S = 1.0  # of a sweep
 MISSED = "the full pass found work that no change had led to"
 MISSED_SHOWN_MAX = 5
 
-PlanNow = Callable[[Store, int, Callable[[], str]], tuple[TransactionBuilder, "Plan"]]
-
 
 class Commits(Protocol):
     """daemon/leader/writer.py's Writer: plans against the newest state and commits, anew where it conflicts."""
@@ -42,7 +40,7 @@ class Commits(Protocol):
     @property
     def store(self) -> Store: ...
 
-    async def commit(self, plan: PlanNow, actor: str, request_id: str = "") -> tuple[Plan, int]: ...
+    async def commit(self, plan: Plan[PassResult]) -> PassResult: ...
 
 
 class Orchestrator:
@@ -69,15 +67,14 @@ class Orchestrator:
         agenda, sweep = self._parts = self._parts or await self._begin()
         began_s = trio.current_time()
 
-        def plan_now(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Plan]:
-            self._revision = store.revision
-            planned = agenda.plan(now_unix_ms, new_id)
-            return planned.builder, planned
+        def plan_now(draft: Draft) -> PassResult:
+            self._revision = draft.store.revision
+            return agenda.plan(draft)
 
         more = self._revision != self._writer.store.revision or began_s >= self._look_at_s or not self._wait_s(agenda)
         while more:
             self._look_at_s = 0.0  # should it fail
-            planned, _ = await self._writer.commit(plan_now, actor="leader")
+            planned = await self._writer.commit(plan_now)
             agenda.committed(planned)
             more = planned.more or agenda.in_round
             if not more:

@@ -5,7 +5,7 @@ A plan that has been applied leads to an empty one, until something is reported 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.placement.candidate import resolve_image
@@ -33,15 +33,13 @@ from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 @dataclass(frozen=True)
-class Plan:
+class PassResult:
     """`wake_at_unix_ms`: when to look again though nothing changed (back-off, settling); None: never.
     `more`: the bound on one pass was reached; look again at once."""
 
-    builder: TransactionBuilder
     wake_at_unix_ms: int | None
     more: bool
     # For the agenda:
@@ -51,15 +49,13 @@ class Plan:
 
 
 def plan(
-    store: Store,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
+    draft: Draft,
     scope: Scope | None = None,
     boundary: FaultBoundary = NO_BOUNDARY,
-) -> Plan:
+) -> PassResult:
     """Plans the whole store, unless a scope is given. Each object's step runs in `Draft.isolate`."""
+    store, draft.boundary = draft.store, boundary
     scope = Scope.everything(store) if scope is None else scope
-    draft = Draft(store, now_unix_ms, new_id, boundary)
     nodes = store.table(objects.Node).by_id()
     settle_host_pools(draft, nodes, scope.nodes)
     planned = _plan_services(draft, nodes, scope)
@@ -82,7 +78,7 @@ def plan(
         place_floating_addresses(draft, nodes)
     wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
     wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
-    return Plan(draft.builder(), wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
+    return PassResult(wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
 
 
 def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:

@@ -8,6 +8,7 @@ from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.scope import Scope
 from daemon.leader.orchestration.services.steady_state import has_separate_slots
 from daemon.leader.orchestration.work_queue import SLOT_WEIGHT, Agenda, weight_of
+from daemon.state.draft import preview
 from daemon.state.services import follows_hosts
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -44,7 +45,7 @@ class Sweep:
         for service_id in scope.services:
             scope.add_service(service_id, self._agenda.unrest_of(service_id).slots)
         ids = (f"new-{number}" for number in range(1 << 30))
-        found = plan(self._store, now_unix_ms, ids.__next__, scope, self._agenda.boundary).builder
+        found = preview(lambda draft: plan(draft, scope, self._agenda.boundary), self._store, now_unix_ms, ids.__next__)
         if len(found):
             self._agenda.add(scope)
         return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from daemon.leader.orchestration.plan import Plan, plan
+from daemon.leader.orchestration.plan import PassResult, plan
 from daemon.leader.orchestration.scope import AppName, Scope
 from daemon.leader.orchestration.services.secrets import files_of, versions_of
 from daemon.leader.orchestration.services.steady_state import Unrest, has_separate_slots
+from daemon.state.draft import Draft
 from daemon.state.services import follows_hosts
 from proto.objects_pb2 import App, Image, Network, Node, Service, Task, TaskFile, Tenant, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
@@ -83,8 +84,9 @@ class Agenda:
         """Has the next round look at that too."""
         self._due.add(scope)
 
-    def plan(self, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
-        """The next pass."""
+    def plan(self, draft: Draft) -> PassResult:
+        """Plans the next pass."""
+        now_unix_ms = draft.now_unix_ms
         self._collect(now_unix_ms)
         due = self._due
         if not self._round:
@@ -106,9 +108,9 @@ class Agenda:
             scope.add(self._waiting)
             scope.add(Scope.of(self.store, self.boundary.faults))  # every round tries them again
             self._due = Scope(due.services)
-        return plan(self.store, now_unix_ms, new_id, scope, self.boundary)
+        return plan(draft, scope, self.boundary)
 
-    def committed(self, planned: Plan) -> None:
+    def committed(self, planned: PassResult) -> None:
         """Of the last plan."""
         scope, self._open = self._open, None
         assert scope is not None

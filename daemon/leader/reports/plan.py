@@ -12,13 +12,14 @@ from daemon.leader.reports.conditions import merged
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.reports.volumes import merge_find, merge_report
 from daemon.state.claims import has_held_data
+from daemon.state.draft import Draft
 from daemon.state.site_rules import is_free_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
 from proto.storage_pb2 import VolumeFind, VolumeReport
 from raft.features import DATA_LEVEL
 from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 
 logger = logging.getLogger(__name__)
 
@@ -27,17 +28,11 @@ PROBLEM_CHARACTERS_MAX = 500
 Told = tuple[str, VolumeReport | VolumeFind]  # and by which node
 
 
-def plan_reports(store: Store, reports: Iterable[tuple[str, HostReport]], now_unix_ms: int) -> TransactionBuilder:
-    """As `plan_some`, where all fits into one transaction."""
-    return plan_some(store, reports, now_unix_ms)[0]
-
-
-def plan_some(
-    store: Store, reports: Iterable[tuple[str, HostReport]], now_unix_ms: int
-) -> tuple[TransactionBuilder, bool]:
+def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> bool:
     """`reports`: (node id, report) in the order of their arrival. No operations where nothing changed. Also whether
     all of them are in it; if not, the same reports are planned again after it."""
-    tasks = StatusMerge(store, now_unix_ms)
+    store = draft.store
+    tasks = StatusMerge(draft)
     nodes: dict[str, objects.Node] = {}
     held: dict[str, Iterable[str]] = {}  # digests of images, by node id
     volumes: dict[str, objects.Volume] = {}
@@ -49,7 +44,7 @@ def plan_some(
         if report.HasField("description") or report.HasField("life") or report.address:
             _edit(store, nodes, node_id, partial(_describe, report=report, store=store))
         if report.conditions_changed:
-            noted = partial(_note_conditions, report=report, store=store, now_unix_ms=now_unix_ms)
+            noted = partial(_note_conditions, report=report, store=store, now_unix_ms=draft.now_unix_ms)
             _edit(store, nodes, node_id, noted)
         if report.HasField("encryption"):
             _edit(store, nodes, node_id, partial(_note_encryption, report=report.encryption))
@@ -62,21 +57,20 @@ def plan_some(
         said += _assumed_finds(store, node_id, report)
         for each in said:
             told.setdefault(each.volume_id, []).append((node_id, each))
-    builder = tasks.builder()
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
-            builder.delete(volume)
+            draft.delete(volume)
             volumes.pop(volume_id, None)
             told.pop(volume_id, None)
     for node in nodes.values():
-        builder.update(node)
+        draft.update(node)
     for stored in (
         *_with_holders(store, held),
         *(volume for volume_id, volume in volumes.items() if volume_id not in told),
     ):
-        builder.update(stored)
-    return builder, _note_volumes(store, builder, told, volumes, now_unix_ms) and not tasks.full
+        draft.update(stored)
+    return _note_volumes(draft, told, volumes) and not tasks.full
 
 
 def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
@@ -89,18 +83,12 @@ def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[V
             yield find
 
 
-def _note_volumes(
-    store: Store,
-    builder: TransactionBuilder,
-    reports: dict[str, list[Told]],
-    changed: dict[str, objects.Volume],
-    now_unix_ms: int,
-) -> bool:
+def _note_volumes(draft: Draft, reports: dict[str, list[Told]], changed: dict[str, objects.Volume]) -> bool:
     """`changed`: volumes that differ from the store already. False where not all fit into the transaction."""
     for volume_id, told in reports.items():
-        if (stored := store.get(objects.Volume, volume_id)) is None:
+        if (stored := draft.store.get(objects.Volume, volume_id)) is None:
             continue
-        if builder.size_bytes >= PLAN_BYTES_MAX:
+        if draft.size_bytes >= PLAN_BYTES_MAX:
             return False
         volume = objects.Volume()
         volume.CopyFrom(changed.get(volume_id, stored))
@@ -108,10 +96,10 @@ def _note_volumes(
             if isinstance(find, VolumeFind):
                 merge_find(volume, node_id, find)
         own = ((node_id, report) for node_id, report in told if isinstance(report, VolumeReport))
-        if any(merge_report(volume, node_id, report, now_unix_ms) for node_id, report in own):
-            builder.delete(stored)
+        if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in own):
+            draft.delete(stored)
         elif volume != stored:
-            builder.update(volume)
+            draft.update(volume)
     return True
 
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.tasks import ENDED_STATES, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport
-from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 
 MESSAGE_CHARACTERS_MAX = 1_000
 
@@ -22,11 +22,8 @@ MESSAGE_CHARACTERS_MAX = 1_000
 class StatusMerge:
     """Reports of any number of hosts, in the order of their arrival, as one transaction."""
 
-    def __init__(self, store: Store, now_unix_ms: int) -> None:
-        self._store = store
-        self._now_unix_ms = now_unix_ms
-        self._changed: dict[str, objects.Task] = {}
-        self._released: set[str] = set()
+    def __init__(self, draft: Draft) -> None:
+        self.draft = draft
         self._bytes = 0
 
     @property
@@ -39,34 +36,25 @@ class StatusMerge:
         for report in reports:
             if self.full:
                 return
-            before = self._changed.get(report.task_id) or self._store.get(objects.Task, report.task_id)
+            before = self.draft.get(objects.Task, report.task_id)
             if before is None or before.node_id != node_id:
                 continue
             after = objects.Task()
             after.CopyFrom(before)
             known = after.absence.reported if resumable(after) else after.status
-            merge_status(known, report.status, self._now_unix_ms)
+            merge_status(known, report.status, self.draft.now_unix_ms)
             if report.gone and after.address:
                 if after.status.state not in ENDED_STATES:
                     after.status.state = objects.TASK_STATE_FAILED
                     after.status.ready = False
                     after.status.message = "its host has nothing left of it"
-                    after.status.finished_unix_ms = self._now_unix_ms
+                    after.status.finished_unix_ms = self.draft.now_unix_ms
                 after.address = ""
-                self._released.add(report.task_id)
+                for lease in leases_held_by(self.draft.store, report.task_id):
+                    self.draft.delete(lease)
             if after != before:
                 self._bytes += after.ByteSize()
-                self._changed[report.task_id] = after
-
-    def builder(self) -> TransactionBuilder:
-        """No operations where nothing changed."""
-        builder = TransactionBuilder()
-        for task in self._changed.values():
-            builder.update(task)
-        for task_id in sorted(self._released):
-            for lease in leases_held_by(self._store, task_id):
-                builder.delete(lease)
-        return builder
+                self.draft.update(after)
 
 
 def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_unix_ms: int) -> None:

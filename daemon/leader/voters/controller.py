@@ -55,7 +55,7 @@ class Voters:
         if step is not None:
             await self._change(step)
         voters = self._member.status().voters
-        await self._writer.carry_out(lambda store, _: record_voters(store, voters))
+        await self._writer.commit(lambda draft: record_voters(draft, voters))
         in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
         ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
         return beat.until_calm_s() if step is None and in_touch and ready and not self._telling else None

@@ -22,9 +22,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from daemon.leader.feature_level.plan import known_level
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 COUNTS = (5, 3, 1)
 ZONE_LABEL = "zone"
@@ -175,14 +175,10 @@ def _has_a_part(node: objects.Node) -> bool:
     return node.voter or node.role == objects.NODE_ROLE_VOTER
 
 
-def record_voters(store: Store, voters: Iterable[str]) -> TransactionBuilder:
+def record_voters(draft: Draft, voters: Iterable[str]) -> None:
     """Notes in every Node whether it votes; no operations where all is noted."""
-    builder = TransactionBuilder()
     chosen = set(voters)
-    for node in concerned(store, sorted(chosen)):
+    for node in concerned(draft.store, sorted(chosen)):
         if node.voter != (node.meta.id in chosen):
-            changed = objects.Node()
-            changed.CopyFrom(node)
+            changed = draft.edit(node)
             changed.voter = node.meta.id in chosen
-            builder.update(changed)
-    return builder

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import grpc
@@ -26,6 +27,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.ids import new_id
 from daemon.node.metrics import Family, Owner, Sample
+from daemon.state.draft import preview
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence, Symptom
@@ -131,12 +133,11 @@ class _Office:
         self._durations.note(problems, store.table(Alert), now_s, clock.unix_ms())
         look = Look(problems, self._durations, now_s, removed)
         logs: dict[str, Sequence[str]] = {}
-        if trial := plan_alerts(store, look, logs, clock.unix_ms(), new_id):
+        plan = partial(plan_alerts, look=look, logs=logs)
+        if trial := preview(plan, store, clock.unix_ms(), new_id):
             changes = trial.changes(store.get, ("alerts",))
             await self._read_logs([each.after for each in changes if _fires(each.before, each.after)], logs)
-            await self.leading.writer.commit(
-                lambda latest, now, make_id: (plan_alerts(latest, look, logs, now, make_id), None), actor="leader"
-            )
+            await self.leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
         return beat.due(BUSY_S) - trio.current_time() if busy else None
 

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open, matches
 from daemon.monitoring.doctor.findings.builders import several
+from daemon.state.draft import Draft
 from daemon.state.history import name_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence
-from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 from spec.alerts import DEFAULT_ALERTS, Timing
 
 STORED_AFTER_S = 10.0  # a shorter problem is not worth a write
@@ -81,11 +81,10 @@ class Look:
         return found
 
 
-def plan_alerts(
-    store: Store, look: Look, logs: Mapping[str, Sequence[str]], now_unix_ms: int, new_id: Callable[[], str]
-) -> TransactionBuilder:
+def plan_alerts(draft: Draft, look: Look, logs: Mapping[str, Sequence[str]]) -> None:
     """No operations unless an alert changes. `logs`: last lines by task id, for the alerts that fire now."""
-    before = {each.meta.id: each for each in store.table(Alert)}
+    now_unix_ms = draft.now_unix_ms
+    before = {each.meta.id: each for each in draft.store.table(Alert)}
     current = {key_of(each): deepcopy(each) for each in before.values() if is_open(each)}
     resolved = {each.meta.id: each for each in before.values() if not is_open(each)}
     for key, gone_s in look.durations.gone_s.items():
@@ -98,34 +97,32 @@ def plan_alerts(
             if firing:
                 alert.state, alert.resolved_unix_ms = Alert.STATE_RESOLVED, max(now_unix_ms, alert.fired_unix_ms)
                 resolved[alert.meta.id] = alert
-    _begin(current, look, now_unix_ms, new_id)
+    _begin(current, look, now_unix_ms, draft.new_id)
     _fire(current, look, logs, now_unix_ms)
     _explain(current, resolved, look, now_unix_ms)
     newest = sorted(resolved.values(), key=lambda each: -each.resolved_unix_ms)[:RESOLVED_MAX]
     kept = [each for each in newest if now_unix_ms - each.resolved_unix_ms < RESOLVED_MS_MAX]
-    builder = _silence(store, current.values(), now_unix_ms)
+    _silence(draft, current.values())
     after = {each.meta.id: each for each in (*current.values(), *kept)}
     for alert in before.values():
         if alert.meta.id not in after:
-            builder.delete(alert)
+            draft.delete(alert)
     for alert in sorted(after.values(), key=lambda each: bool(each.explained_by)):
-        if builder.size_bytes >= PLAN_BYTES_MAX:
+        if draft.size_bytes >= PLAN_BYTES_MAX:
             break
         if alert.meta.id not in before:
-            builder.create(alert)
+            draft.create(alert)
         elif alert != before[alert.meta.id]:
-            builder.update(alert)
-    return builder
+            draft.update(alert)
 
 
-def plan_silenced(store: Store, now_unix_ms: int) -> TransactionBuilder:
+def plan_silenced(draft: Draft) -> None:
     """Only marks the alerts that silences match."""
-    alerts = [deepcopy(each) for each in store.table(Alert) if is_open(each)]
-    builder = _silence(store, alerts, now_unix_ms)
+    alerts = [deepcopy(each) for each in draft.store.table(Alert) if is_open(each)]
+    _silence(draft, alerts)
     for alert in alerts:
-        if alert != store.get(Alert, alert.meta.id) and builder.size_bytes < PLAN_BYTES_MAX:
-            builder.update(alert)
-    return builder
+        if alert != draft.store.get(Alert, alert.meta.id) and draft.size_bytes < PLAN_BYTES_MAX:
+            draft.update(alert)
 
 
 def _in_turn(look: Look) -> list[Problem]:
@@ -209,15 +206,14 @@ def _recovers(cause: Alert, problem: Problem, look: Look, now_unix_ms: int) -> b
     return now_unix_ms - cause.resolved_unix_ms < max(RECOVERY_S_MIN, problem.timing.fire_s) * 1000
 
 
-def _silence(store: Store, alerts: Iterable[Alert], now_unix_ms: int) -> TransactionBuilder:
+def _silence(draft: Draft, alerts: Iterable[Alert]) -> None:
     """Changes `alerts` in place. Returns the removal of the silences that have ended."""
-    builder, by_tenant = TransactionBuilder(), dict[str, list[Silence]]()
-    for silence in sorted(store.table(Silence), key=lambda each: each.meta.id):
-        if silence.ends_unix_ms <= now_unix_ms:
-            builder.delete(silence)
+    by_tenant = dict[str, list[Silence]]()
+    for silence in sorted(draft.store.table(Silence), key=lambda each: each.meta.id):
+        if silence.ends_unix_ms <= draft.now_unix_ms:
+            draft.delete(silence)
         else:
             by_tenant.setdefault(silence.meta.tenant, []).append(silence)
     for alert in alerts:
         silences = (*by_tenant.get(alert.meta.tenant, ()), *by_tenant.get("", ()))
         alert.silenced_by = next((each.meta.id for each in silences if matches(each, alert)), "")
-    return builder

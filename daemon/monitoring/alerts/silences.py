@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from daemon.monitoring.alerts.states import is_open, matches
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.history import kind_word_of, name_of
 from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import app_of, tenant_of
@@ -14,7 +15,6 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, CreateSilenceReply, CreateSilenceRequest, Silence
 from proto.http_pb2 import Certificate
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable, whole
 from spec.alerts import DEFAULT_ALERTS
 from spec.words import duration_text
@@ -25,40 +25,40 @@ SILENCES_MAX = 200  # of one tenant, and of the cluster
 ID_CHARACTERS_MIN = 4
 
 
-def plan_silence(
-    store: Store, request: CreateSilenceRequest, tenant: str, actor: str, now_unix_ms: int, new_id: Callable[[], str]
-) -> tuple[CreateSilenceReply, TransactionBuilder]:
+def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor: str) -> CreateSilenceReply:
     """`tenant`: whose alerts a request without a target means; empty: all. Raises Refused."""
     if not 1000 <= request.duration_ms <= DURATION_MS_MAX:
         raise Refused(f"a silence lasts between 1 s and {duration_text(DURATION_MS_MAX)}")
     if len(request.comment) > COMMENT_CHARACTERS_MAX:
         raise Refused(f"the comment has {len(request.comment)} characters; the limit is {COMMENT_CHARACTERS_MAX}")
-    seen = nameable(store)
+    seen = nameable(draft.store)
     silence = _scope(seen, request.target) if request.target else Silence(meta=objects.Meta(tenant=tenant))
     if request.alert:
         _check_name(seen, request.alert, silence)
         silence.alert = request.alert
-    if sum(each.meta.tenant == silence.meta.tenant for each in whole(store).table(Silence)) >= SILENCES_MAX:
+    if sum(each.meta.tenant == silence.meta.tenant for each in whole(draft.store).table(Silence)) >= SILENCES_MAX:
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
-    silence.meta.id, silence.meta.format = new_id(), 1
+    silence.meta.id, silence.meta.format = draft.new_id(), 1
     silence.meta.name = silence.meta.id[:8]
     silence.ends_unix_ms, silence.comment, silence.created_by = (
-        now_unix_ms + request.duration_ms,
+        draft.now_unix_ms + request.duration_ms,
         request.comment,
         actor,
     )
     count = sum(is_open(each) and matches(silence, each) for each in seen.table(Alert))
-    return CreateSilenceReply(silence=silence, alert_count=count), TransactionBuilder().create(silence)
+    draft.create(silence)
+    return CreateSilenceReply(silence=silence, alert_count=count)
 
 
-def plan_end(store: Store, text: str) -> tuple[Silence, TransactionBuilder]:
+def plan_end(draft: Draft, text: str) -> Silence:
     """Raises Refused."""
-    found = [each for each in nameable(store).table(Silence) if _has_id(each, text)]
+    found = [each for each in nameable(draft.store).table(Silence) if _has_id(each, text)]
     if len(found) > 1:
         raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
     if not found:
         raise Refused(f"there is no silence {text[:80]!r}; `fairway alert silences` lists them", Kind.NOT_FOUND)
-    return found[0], TransactionBuilder().delete(found[0])
+    draft.delete(found[0])
+    return found[0]
 
 
 def _has_id(stored: Any, text: str) -> bool:

@@ -40,7 +40,7 @@ class AlertSender:
         ]
 
     async def _record(self) -> None:
-        await self._context.leading().writer.carry_out(plan_notices)
+        await self._context.leading().writer.commit(plan_notices)
         self._changed.set()
         self._changed = trio.Event()
 
@@ -89,7 +89,7 @@ class AlertSender:
         while True:
             try:
                 writer = self._context.leading().writer
-                return await writer.carry_out(lambda store, now: plan_taken(store, webhook, message, now))
+                return await writer.commit(lambda draft: plan_taken(draft, webhook, message))
             except Refused:
                 await trio.sleep(PACE_S)
 

@@ -13,11 +13,12 @@ from dataclasses import dataclass
 
 from daemon.monitoring.alerts.states import in_order
 from daemon.monitoring.webhooks.message import Message, group_of, name_of, severity_of
+from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
 from proto.alerts_pb2 import Alert
 from proto.webhooks_pb2 import Notice, Webhook
 from raft.store import OPERATIONS_MAX, Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX
 from spec.webhooks import ALERT, gets_alerts
 
 GROUP_INTERVAL_MS = 60_000  # that further changes of a group are gathered for, unless all of it has ended
@@ -53,14 +54,12 @@ def is_news_for(store: Store, webhook: Webhook, alert: Alert) -> bool:
     return not alert.explained_by or (cause is not None and not wants(webhook, cause))
 
 
-def plan_notices(store: Store, now_unix_ms: int) -> TransactionBuilder:
+def plan_notices(draft: Draft) -> None:
     """Creates those that are missing and deletes the needless ones, as many as fit in one transaction."""
-    builder = TransactionBuilder()
-    for notice, needed in _differences(store, now_unix_ms):
-        (builder.create if needed else builder.delete)(notice)
-        if len(builder) >= OPERATIONS_MAX // 2 or builder.size_bytes >= PLAN_BYTES_MAX:
+    for notice, needed in _differences(draft.store, draft.now_unix_ms):
+        (draft.create if needed else draft.delete)(notice)
+        if draft.change_count >= OPERATIONS_MAX // 2 or draft.size_bytes >= PLAN_BYTES_MAX:
             break
-    return builder
 
 
 def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]]:
@@ -158,20 +157,18 @@ def _joined(messages: Sequence[Message]) -> Message:
     )
 
 
-def plan_taken(store: Store, webhook: Webhook, message: Message, now_unix_ms: int) -> TransactionBuilder:
-    builder = TransactionBuilder()
+def plan_taken(draft: Draft, webhook: Webhook, message: Message) -> None:
     for alert in message.alerts:
-        notice = store.get(Notice, _notice_id(webhook, alert))
+        notice = draft.store.get(Notice, _notice_id(webhook, alert))
         if alert.state != Alert.STATE_FIRING:
             if notice is not None:
-                builder.delete(notice)
+                draft.delete(notice)
             continue
         is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
         if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
             after = deepcopy(notice) or _new_notice(webhook, alert)  # it may have been silenced on its way
-            after.sent_unix_ms, after.alert.severity = now_unix_ms, alert.severity
-            (builder.create if notice is None else builder.update)(after)
-    return builder
+            after.sent_unix_ms, after.alert.severity = draft.now_unix_ms, alert.severity
+            (draft.create if notice is None else draft.update)(after)
 
 
 def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:

@@ -7,7 +7,6 @@ import importlib
 import logging
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from copy import deepcopy
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -23,13 +22,13 @@ from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import opened_field
 from daemon.node.outgoing import Guard, is_public
 from daemon.state.address_guards import confined_refusal, refusal
+from daemon.state.draft import Draft, preview
 from daemon.state.rehearsal import is_rehearsal
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 from raft.schema import kind_of_message
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.rehearsal import HELD_BACK
 from spec.templates import TemplateError
 from spec.webhook_bodies import headers_in
@@ -102,13 +101,11 @@ def _without(secrets: Iterable[str], said: str) -> str:
     return one_line(said, SAID_CHARACTERS_MAX)
 
 
-def plan_note(store: Store, webhook_id: str, problem: str, audit_revision: int = 0) -> TransactionBuilder:
-    builder, known = TransactionBuilder(), store.get(Webhook, webhook_id)
+def plan_note(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:
+    known = draft.store.get(Webhook, webhook_id)
     if known is not None and (known.problem != problem or audit_revision > known.audit_revision):
-        after = deepcopy(known)
+        after = draft.edit(known)
         after.problem, after.audit_revision = problem, max(known.audit_revision, audit_revision)
-        builder.update(after)
-    return builder
 
 
 async def note(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:
@@ -116,13 +113,13 @@ async def note(context: VoterContext, webhook: Webhook, problem: str, audit_revi
     if problem:
         logger.warning("sending to webhook %s: %s", webhook.meta.name, problem)
 
-    def plan(store: Store, _now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
-        return plan_note(store, webhook.meta.id, problem, audit_revision), None
+    def plan(draft: Draft) -> None:
+        plan_note(draft, webhook.meta.id, problem, audit_revision)
 
     leading = context.leadership.current
-    if leading is not None and plan_note(context.store, webhook.meta.id, problem, audit_revision):
+    if leading is not None and preview(plan, context.store, clock.unix_ms()):
         try:
-            await leading.writer.commit(plan, actor="leader")
+            await leading.writer.commit(plan)
         except Refused as refused:
             logger.warning("the state of webhook %s was not stored: %s", webhook.meta.name, refused.message)
 

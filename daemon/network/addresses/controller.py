@@ -17,13 +17,13 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.field_sealing import opened_field
 from daemon.node.ids import new_id
 from daemon.state.cluster_addresses import holder_of
+from daemon.state.draft import Draft
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.rehearsal import is_rehearsal
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import AddressStatus, ClusterAddress
 from proto.regions_pb2 import Region
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.watch import ChangeBatch
 from spec.cluster_address import variables_of
 
@@ -200,15 +200,12 @@ class _Kept:
         return await self._run_hook(address.hook, arguments, variables, seconds_max)
 
     async def _store_status(self) -> None:
-        def plan(store: Store, *_: object) -> tuple[TransactionBuilder, None]:
-            builder, changed = TransactionBuilder(), ClusterAddress()
-            if (stored := store.get(ClusterAddress, self._address.meta.id)) is not None:
-                changed.CopyFrom(stored)
-                changed.status.CopyFrom(self._status)
-                changed.status.SetInParent()
-                builder.update(changed)
-            return builder, None
+        def plan(draft: Draft) -> None:
+            if (stored := draft.store.get(ClusterAddress, self._address.meta.id)) is not None:
+                status = draft.edit(stored).status
+                status.CopyFrom(self._status)
+                status.SetInParent()
 
         stored = self._voter.store.get(ClusterAddress, self._address.meta.id)
         if stored is not None and (stored.status != self._status or not stored.HasField("status")):
-            await self._voter.leading().writer.commit(plan, "leader")
+            await self._voter.leading().writer.commit(plan)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from urllib.parse import urlsplit
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.tenants import isolated_tenant, tenant_of
 from daemon.state.webhooks import confined_problem
@@ -14,7 +15,6 @@ from proto.http_pb2 import Http, JwtAuth
 from proto.key_sets_pb2 import KeySet
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 from spec.http.auth import REFRESH_MS, key_set_name, newer_auth
 from spec.http.files import ContentOf
@@ -70,29 +70,29 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
     return stored.problem and f"{'uses its last JWT keys' if stored.keys else 'has no JWT keys'}: {stored.problem}"
 
 
-def plan_fetched(
-    store: Store, now_unix_ms: int, new_id: Callable[[], str], key: Key, keys: str | None, problem: str
-) -> TransactionBuilder:
+def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str) -> None:
     """`keys` None: the server has not said which there are."""
-    builder, before = TransactionBuilder(), store.table(KeySet).unique("name", key)
+    before = draft.store.table(KeySet).unique("name", key)
     after = KeySet()
-    after.CopyFrom(before or KeySet(meta=objects.Meta(id=new_id(), tenant=key[0], name=key[1], format=1)))
+    after.CopyFrom(before or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
     after.problem = problem
     if keys is not None:
         after.keys, after.failing_since_unix_ms = keys, 0
     else:
-        after.failing_since_unix_ms = after.failing_since_unix_ms or now_unix_ms
-        if now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:
+        after.failing_since_unix_ms = after.failing_since_unix_ms or draft.now_unix_ms
+        if draft.now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:
             after.keys = ""
     if before is None:
-        return builder.create(after) if key in wanted_key_sets(store) else builder
-    return builder.update(after) if after != before else builder
+        if key in wanted_key_sets(draft.store):
+            draft.create(after)
+        return
+    if after != before:
+        draft.update(after)
 
 
-def plan_unused(store: Store, now_unix_ms: int) -> TransactionBuilder:
-    builder, wanted = TransactionBuilder(), wanted_key_sets(store)
-    for each in [each for each in store.table(KeySet) if (each.meta.tenant, each.meta.name) not in wanted][
+def plan_unused(draft: Draft) -> None:
+    wanted = wanted_key_sets(draft.store)
+    for each in [each for each in draft.store.table(KeySet) if (each.meta.tenant, each.meta.name) not in wanted][
         :CHANGES_MAX
     ]:
-        builder.delete(each)
-    return builder
+        draft.delete(each)

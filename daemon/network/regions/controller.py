@@ -26,6 +26,7 @@ from daemon.network.regions.own_report import own_report
 from daemon.network.regions.peer_report import digest_of
 from daemon.network.regions.plan import SAMPLES_MAX, after_answer, after_failure
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft, preview
 from proto.accounts_pb2 import Account
 from proto.control_pb2_grpc import ControlStub
 from proto.process import beat, clock
@@ -33,8 +34,6 @@ from proto.process.grpc_trio import call
 from proto.regions_api_pb2 import ExchangeReportsReply, ExchangeReportsRequest
 from proto.regions_pb2 import Region, RegionReport, RegionTickets
 from proto.rules.metadata import NOT_PAIRED
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -97,12 +96,12 @@ class Exchange:
     async def _pair(self, account_id: str, request: ExchangeReportsRequest) -> Region:
         key_pem = key_for(self._voter.identity, request.offered)
 
-        def plan(store: Store, now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
-            account = store.get(Account, account_id)
-            if account is None or store.table(Region).unique("account", account_id) is not None:
-                return TransactionBuilder(), None
+        def plan(draft: Draft) -> None:
+            account = draft.store.get(Account, account_id)
+            if account is None or draft.store.table(Region).unique("account", account_id) is not None:
+                return
             try:
-                return pairing.plan_pair(store, account, request, key_pem, self._seal, now_unix_ms), None
+                pairing.plan_pair(draft, account, request, key_pem, self._seal)
             except Refused as refused:
                 raise Refused(refused.message, Kind.NOT_POSSIBLE, NOT_PAIRED) from None
 
@@ -130,7 +129,7 @@ class Exchange:
             async with store.watch() as batches, trio.open_nursery() as nursery:
                 while True:
                     if pairing.revoked_regions(store):
-                        await self._voter.leading().writer.carry_out(self._plan_removals)
+                        await self._voter.leading().writer.commit(self._plan_removals)
                     stored = {each.meta.id for each in store.table(Region)}
                     for gone in sorted(running.keys() - stored):
                         running.pop(gone).cancel()
@@ -146,11 +145,10 @@ class Exchange:
         finally:
             self._peers.clear()
 
-    def _plan_removals(self, store: Store, _now_unix_ms: int) -> TransactionBuilder:
-        builder, key = TransactionBuilder(), revocation_key(store, self._voter.identity)
-        for region in pairing.revoked_regions(store):
-            builder.extend(pairing.plan_remove(store, region, key))
-        return builder
+    def _plan_removals(self, draft: Draft) -> None:
+        key = revocation_key(draft.store, self._voter.identity)
+        for region in pairing.revoked_regions(draft.store):
+            pairing.plan_remove(draft, region, key)
 
     async def _follow(self, region_id: str, scope: trio.CancelScope) -> None:
         store, peer = self._voter.store, self._peers.setdefault(region_id, _Peer())
@@ -222,14 +220,14 @@ class Exchange:
         """Writes nothing where nothing changes."""
         store, region_id = self._voter.store, region.meta.id
 
-        def plan(newest: Store, now_unix_ms: int) -> TransactionBuilder:
-            before = newest.get(Region, region_id)
-            if before is None or (after := changed(before, now_unix_ms)) == before:
-                return TransactionBuilder()
-            return TransactionBuilder().update(after)
+        def plan(draft: Draft) -> None:
+            before = draft.store.get(Region, region_id)
+            if before is None or (after := changed(before, draft.now_unix_ms)) == before:
+                return
+            draft.update(after)
 
-        if len(plan(store, clock.unix_ms())):
-            await self._voter.leading().writer.carry_out(plan)
+        if preview(plan, store, clock.unix_ms()):
+            await self._voter.leading().writer.commit(plan)
         now = store.get(Region, region_id) or region
         if now.state != region.state:
             word = Region.State.Name(now.state).removeprefix("STATE_").lower()

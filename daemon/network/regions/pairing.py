@@ -18,6 +18,7 @@ from daemon.network.regions.peer_report import SHA256_BYTES, accepted, usable_ad
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.ids import is_id, new_id
+from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import did_you_mean
 from daemon.state.rehearsal import refuse_in_rehearsal
@@ -31,7 +32,6 @@ from proto.regions_pb2 import Region, RegionTickets
 from proto.rules.regions import PEERS_MAX, account_name, region_name_problem
 from raft.features import SITES_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 INVITATION_VALID_MS_DEFAULT = 24 * HOUR_MS
 INVITATION_VALID_MS_MAX = 30 * 24 * HOUR_MS
@@ -48,24 +48,22 @@ def find_region(store: Store, name: str) -> Region:
     raise Refused(f"there is no region {name[:64]!r}{near}; `fairway region ls` lists them", Kind.NOT_FOUND)
 
 
-def plan_invite(
-    store: Store, request: api.InviteRegionRequest, actor: str, now_unix_ms: int
-) -> tuple[api.InviteRegionReply, TransactionBuilder]:
+def plan_invite(draft: Draft, request: api.InviteRegionRequest, actor: str) -> api.InviteRegionReply:
     if not 0 <= request.valid_ms <= INVITATION_VALID_MS_MAX:
         raise Refused("an invitation of a region can be valid for at most 30 days")
-    builder = TransactionBuilder()
-    name = _take_own_name(builder, store, request.terms.name)
-    expires_unix_ms = now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
-    account, ticket = _invitation(store, request.terms, name, actor, expires_unix_ms)
+    name = _take_own_name(draft, request.terms.name)
+    expires_unix_ms = draft.now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
+    account, ticket = _invitation(draft.store, request.terms, name, actor, expires_unix_ms)
     account.meta.name = account_name(f"invitation.{account.meta.id[:12]}")
     account.expires_unix_ms = expires_unix_ms  # also if it is accepted, and the pairing then refused
     reply = api.InviteRegionReply(
         token=tickets.encode(tickets.REGION, ticket),
         name=name,
         expires_unix_ms=expires_unix_ms,
-        warnings=_warnings(store, account.grants),
+        warnings=_warnings(draft.store, account.grants),
     )
-    return reply, builder.create(account)
+    draft.create(account)
+    return reply
 
 
 def read_token(text: str) -> Ticket:
@@ -77,41 +75,38 @@ def read_token(text: str) -> Ticket:
     return ticket
 
 
-def plan_join(
-    store: Store, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal, now_unix_ms: int
-) -> tuple[api.RegionReply, TransactionBuilder]:
+def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal) -> api.RegionReply:
     """On the joining side, before the other hears of it, so that any later leader can finish the pairing."""
-    builder = TransactionBuilder()
-    name = _take_own_name(builder, store, terms.name)
-    _make_room(builder, store, name, own.ticket)
-    account, offered = _invitation(store, terms, name, actor, now_unix_ms + VALID_MS_MAX)
+    name = _take_own_name(draft, terms.name)
+    _make_room(draft, name, own.ticket)
+    account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
     account.meta.name = account_name(own.ticket.region)
-    region = new_region(own.ticket, account.meta.id, now_unix_ms)
+    region = new_region(own.ticket, account.meta.id, draft.now_unix_ms)
     seal(region, RegionTickets(ticket=own.ticket, key_pem=own.key_pem, offered=offered))
-    reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(store, account.grants))
-    return reply, builder.create(account).create(region)
+    reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(draft.store, account.grants))
+    draft.create(account)
+    draft.create(region)
+    return reply
 
 
-def plan_pair(
-    store: Store, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal, now_unix_ms: int
-) -> TransactionBuilder:
+def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal) -> None:
     """On the inviting side, at the first exchange."""
-    name, offered = cluster_of(store).region, request.offered
+    name, offered = cluster_of(draft.store).region, request.offered
     if not request.HasField("offered") or not invited.expires_unix_ms:
         raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
     if request.callee_name != name:
         raise Refused(f"the region is now named {name}; ask it for a new token", Kind.NOT_POSSIBLE)
     _check_ticket(offered)
-    builder, account = TransactionBuilder(), deepcopy(invited)
-    _make_room(builder, store, name, offered)
+    account = draft.edit(invited)
+    _make_room(draft, name, offered)
     account.expires_unix_ms = 0
     account.meta.name = account_name(offered.region)
-    region = with_report(new_region(offered, account.meta.id, now_unix_ms), request)
+    region = with_report(new_region(offered, account.meta.id, draft.now_unix_ms), request)
     if not region.HasField("report"):
         raise Refused("the first exchange must have a report")
     region.state = Region.STATE_ANSWERING
     seal(region, RegionTickets(ticket=offered, key_pem=key_pem))
-    return builder.update(account).create(region)
+    draft.create(region)
 
 
 def new_region(ticket: Ticket, account_id: str, now_unix_ms: int) -> Region:
@@ -138,8 +133,8 @@ def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeR
     return after
 
 
-def plan_update(store: Store, request: api.UpdateRegionRequest) -> tuple[api.RegionReply, TransactionBuilder]:
-    before = find_region(store, request.name)
+def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionReply:
+    before = find_region(draft.store, request.name)
     region, known = deepcopy(before), [*before.report.voters, *before.fixed_addresses, VoterAddress()]
     del region.fixed_addresses[:]
     for given in request.addresses:
@@ -147,17 +142,17 @@ def plan_update(store: Store, request: api.UpdateRegionRequest) -> tuple[api.Reg
         region.fixed_addresses[-1].MergeFrom(given)
     if len(usable_addresses(region.fixed_addresses)) < len(request.addresses):
         raise Refused(f"give at most {tickets.ADDRESSES_MAX} addresses, each a host with its API port and join port")
-    builder = TransactionBuilder().update(region) if region != before else TransactionBuilder()
-    return api.RegionReply(region=region, own_name=cluster_of(store).region), builder
+    if region != before:
+        draft.update(region)
+    return api.RegionReply(region=region, own_name=cluster_of(draft.store).region)
 
 
-def plan_remove(store: Store, region: Region, revocation_key: bytes) -> TransactionBuilder:
+def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
     """The revocation ends its open calls, and returns from the hosts if a backup from before is restored."""
-    builder = TransactionBuilder().delete(region)
-    if (account := store.get(Account, region.account_id)) is not None:
-        add_revocation(builder, store, account, revocation_key)
-        builder.delete(account)
-    return builder
+    draft.delete(region)
+    if (account := draft.store.get(Account, region.account_id)) is not None:
+        add_revocation(draft, account, revocation_key)
+        draft.delete(account)
 
 
 def revoked_regions(store: Store) -> list[Region]:
@@ -166,7 +161,8 @@ def revoked_regions(store: Store) -> list[Region]:
     return [each for each in store.table(Region) if (own := accounts[each.meta.id]) is None or own.revoked_unix_ms]
 
 
-def _take_own_name(builder: TransactionBuilder, store: Store, given: str) -> str:
+def _take_own_name(draft: Draft, given: str) -> str:
+    store = draft.store
     require_level(store, SITES_LEVEL, "regions")
     refuse_in_rehearsal(store, "pairings")
     cluster = cluster_of(store)
@@ -176,9 +172,8 @@ def _take_own_name(builder: TransactionBuilder, store: Store, given: str) -> str
     if name != cluster.region:
         if len(store.table(Region)):
             raise Refused(f"this region is named {cluster.region}, and keeps that while it has peers", Kind.CONFLICT)
-        after = deepcopy(cluster)
+        after = draft.edit(cluster)
         after.region = name
-        builder.update(after)
     return name
 
 
@@ -219,8 +214,9 @@ def _check_ticket(ticket: Ticket) -> None:
         raise Refused(f"{ticket.region[:64]!r} cannot be the name of a region: {problem}")
 
 
-def _make_room(builder: TransactionBuilder, store: Store, own_name: str, ticket: Ticket) -> None:
+def _make_room(draft: Draft, own_name: str, ticket: Ticket) -> None:
     """Deletes what is left of a pairing that the same cluster has ended. The refusals are read on either side."""
+    store = draft.store
     name, regions = ticket.region, store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
@@ -235,12 +231,12 @@ def _make_room(builder: TransactionBuilder, store: Store, own_name: str, ticket:
         raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
     _check_room(store)
     if same is not None:
-        builder.delete(same)
+        draft.delete(same)
     names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
     for former in filter(None, (store.table(Account).unique("name", each) for each in names)):
         if former.kind != Account.KIND_REGION:
             raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
-        builder.delete(former)
+        draft.delete(former)
 
 
 def _check_room(store: Store) -> None:

@@ -4,25 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container
-from copy import deepcopy
 from functools import partial
 
+from daemon.state.draft import Draft
 from daemon.state.site_rules import is_public, zones_of
 from proto import objects_pb2 as objects
 from proto.rules.paths import is_stretched
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 UNDERLAY_PATH = "underlay path"  # the condition of a host whose probes of another are not answered
 RELAY_LABEL = "relay"  # "true": before all others; "false": only where no other is up
 
 
-def plan_relay(store: Store) -> TransactionBuilder:
+def plan_relay(draft: Draft) -> None:
     """The relay stays until a better one is there, since a change costs the packets under way.
 
     A cluster with several zones stays stretched without a public host: else they would send to each other in the clear.
     """
-    builder, nodes = TransactionBuilder(), store.table(objects.Node)
+    store = draft.store
+    nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
         present, drawbacks = nodes.get(cluster.sites.relay_node_id), partial(_drawbacks, _unreached(store))
         if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
@@ -30,13 +30,10 @@ def plan_relay(store: Store) -> TransactionBuilder:
         else:
             candidates = nodes.where(is_public)
         best = min(candidates, key=lambda node: (drawbacks(node), node is not present, node.meta.name), default=None)
-        after = deepcopy(cluster)
+        after = draft.edit(cluster)
         after.sites.relay_node_id = best.meta.id if best is not None else ""
         if best is None and len(zones_of(store)) <= 1:
             after.ClearField("sites")
-        if after != cluster:
-            builder.update(after)
-    return builder
 
 
 def _is_preferred(node: objects.Node) -> bool:

@@ -4,16 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from daemon.node.errors import Kind, Refused
-from daemon.node.identity.authority import cluster_of, open_authority
-from daemon.node.identity.certificates import load_certificate, validity_unix_ms
-from daemon.node.identity.file_sealing import required_key
-from daemon.node.identity.key_wrapping import public_key_der, wrap
-from daemon.node.identity.keys import node_id_of, public_key_sha256, requested_key
-from proto import host_pb2
 from proto import objects_pb2 as objects
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 RETRY_MS_MIN = 10_000
 RETRY_MS_MAX = 3_600_000
@@ -61,34 +52,3 @@ def has_api_name(cluster: objects.Cluster, role: objects.NodeRole.ValueType) -> 
     """Whether clients take the node for the API. With that name, a worker that gets hold of a voter's address can pose
     as the cluster. It keeps the name only where health checks may rely on it: until the CA is first replaced."""
     return role == objects.NODE_ROLE_VOTER or not (cluster.strict or len(cluster.authorities) > 1)
-
-
-def sign_renewal(
-    store: Store, cluster_key: bytes | None, node_id: str, request_pem: bytes, now_unix_ms: int
-) -> tuple[TransactionBuilder, host_pb2.RenewCertificateReply]:
-    """A new certificate for the own key of the calling node `node_id`, and its new expiry for the store.
-
-    Raises Refused: not a node of this cluster (any more), or a request for another key than the node's.
-    """
-    cluster = cluster_of(store)
-    node = store.get(objects.Node, node_id)
-    if node is None:
-        raise Refused(f"node {node_id} was removed from the cluster; let the host join again", Kind.DENIED)
-    try:
-        key = requested_key(request_pem)
-    except ValueError as error:
-        raise Refused(f"the certificate cannot be renewed: {error}") from error
-    if node_id_of(key) != node_id or public_key_sha256(key) != node.public_key_sha256:
-        raise Refused(f"the request is for another key than node {node.meta.name}'s", Kind.DENIED)
-    pem = open_authority(cluster, cluster_key).sign_node(
-        key, cluster.meta.id, now_unix_ms, has_api_name(cluster, node.role)
-    )
-    changed = objects.Node()
-    changed.CopyFrom(node)
-    changed.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]
-    if node.role == objects.NODE_ROLE_VOTER and not node.public_key:
-        changed.public_key = public_key_der(key)
-        # If this state is an older backup's, the voter may have a key from a later rotation.
-        changed.wrapped_cluster_key = wrap(required_key(cluster_key), changed)
-    reply = host_pb2.RenewCertificateReply(certificate_pem=pem, ca_certificate_pem=cluster.ca_certificate_pem)
-    return TransactionBuilder().update(changed), reply

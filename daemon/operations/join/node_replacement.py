@@ -10,11 +10,11 @@ from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.claims import copy_on
+from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.workloads.commands.nodes import lose_task, without_its_route_keys
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.volumes.storage import CSI
 
 _OF_THE_OLD_DAEMON = (
@@ -44,35 +44,33 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
     return old
 
 
-def succeed(
-    store: Store, builder: TransactionBuilder, cluster: objects.Cluster, old: objects.Node, node: objects.Node
-) -> objects.Cluster:
+def succeed(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
     """Passes on to `node`, a changed copy of `old` with another id, what was that one's. Returns the cluster as it is
     then; storing it and `node` is left to the caller. The tasks are replaced, as when a host is removed."""
+    store = draft.store
     old_id, node_id = old.meta.id, node.meta.id
     for name in _OF_THE_OLD_DAEMON:
         node.ClearField(name)  # type: ignore[arg-type]
-    builder.delete(old)
+    draft.delete(old)
     for lease in map(deepcopy, leases_held_by(store, old_id)):
         if lease.kind in (objects.Lease.KIND_HOST_BLOCK, objects.Lease.KIND_NODE_ORDINAL):
             lease.holder_id = node_id  # the volumes of a global service are named after the ordinal
-            builder.update(lease)
+            draft.update(lease)
         else:
-            builder.delete(lease)
+            draft.delete(lease)
     for task in store.table(objects.Task).by("node", old_id):
-        lose_task(store, builder, task, f"host {old.meta.name} has joined again with a new key")
+        lose_task(draft, task, f"host {old.meta.name} has joined again with a new key")
     for volume in store.table(objects.Volume):
         # Nothing says that this is the same machine, so a CSI volume is first detached, as from a removed host.
         if volume.storage.driver != CSI and (volume.node_id == old_id or copy_on(volume, old_id)):
-            after = deepcopy(volume)
+            after = draft.edit(volume)
             if after.node_id == old_id:
                 after.node_id = node_id
             if (copy := copy_on(after, old_id)) is not None:
                 copy.node_id = node_id
-            builder.update(after)
     for image in (deepcopy(each) for each in store.table(objects.Image) if old_id in each.node_ids):
         image.node_ids.remove(old_id)  # the host reports what it has
-        builder.update(image)
+        draft.update(image)
     cluster = deepcopy(without_its_route_keys(store, cluster, old))
     for permission in cluster.permissions:
         if permission.node_id == old_id:

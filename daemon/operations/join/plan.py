@@ -23,11 +23,11 @@ from daemon.node.identity.node_names import node_name_error, own_labels_error
 from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, succeed
 from daemon.state import site_rules as rules
+from daemon.state.draft import Draft
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.rules.paths import inner_pool_clash
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.http.service import INGRESS_LABEL
 
 
@@ -43,26 +43,26 @@ Sign = Callable[[PublicKey], tuple[bytes, int]]
 
 
 def plan_join(
-    store: Store,
+    draft: Draft,
     request: host_pb2.JoinRequest,
     key: PublicKey,
-    now_unix_ms: int,
     leases: HostLeases,
     tunnel_mac: Callable[[str], str],
     sign: Sign,
     cluster_key: bytes,
     seen: str = "",
-) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+) -> host_pb2.JoinReply:
     """The transaction that adds (or, for the same key, renews) the node, and the reply to it.
 
     `key` is the request's, proved to be the host's; `seen`: the address that it came from. Raises Refused: DENIED for
     the token, INVALID for what the host says of itself,
     CONFLICT for a name or address that another node has, EXHAUSTED.
     """
+    store = draft.store
     cluster = cluster_of(store)
     token = store.get(objects.JoinToken, request.token_id)
     node_id = node_id_of(key)
-    problem = tokens.check(token, request.token_secret, now_unix_ms, node_id)
+    problem = tokens.check(token, request.token_secret, draft.now_unix_ms, node_id)
     if problem is not None or token is None:
         raise Refused(problem or "the join token is not known", Kind.DENIED)
     _check_request(store, cluster, request, token.strict)
@@ -76,7 +76,6 @@ def plan_join(
         request = deepcopy(request)
         request.name = before.meta.name
     _check_free(store, request, (before.meta.id if before is not None else node_id))
-    builder = TransactionBuilder()
     certificate_pem, expires_unix_ms = sign(key)
     if before is None:
         node = objects.Node(
@@ -84,8 +83,8 @@ def plan_join(
             availability=objects.AVAILABILITY_ACTIVE,
             public_key_sha256=public_key_sha256(key),
             state=objects.NODE_STATE_UNSPECIFIED,
-            state_since_unix_ms=now_unix_ms,
-            network=_lease_network(builder, leases, node_id, tunnel_mac),
+            state_since_unix_ms=draft.now_unix_ms,
+            network=_lease_network(draft, leases, node_id, tunnel_mac),
         )
     else:
         node = deepcopy(before)
@@ -102,10 +101,10 @@ def plan_join(
     if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
         node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
-        node.state_since_unix_ms = now_unix_ms
-        stretched = succeed(store, builder, stretched, replaced, node)
+        node.state_since_unix_ms = draft.now_unix_ms
+        stretched = succeed(draft, stretched, replaced, node)
     if stretched != cluster:
-        builder.update(stretched)
+        draft.update(stretched)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
     # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
     node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
@@ -113,15 +112,14 @@ def plan_join(
     if left_out := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
         node.meta.labels[INGRESS_LABEL] = "false"
     if before is None or replaced is not None:
-        builder.create(node)
+        draft.create(node)
     else:
-        builder.update(node)
-    used = deepcopy(token)
+        draft.update(node)
+    used = draft.edit(token)
     used.used_count += 1
     if node_id not in used.used_by:
         used.used_by.append(node_id)
         del used.used_by[: -tokens.USERS_KEPT_MAX]
-    builder.update(used)
     reply = _reply(store, cluster, node, certificate_pem, cluster_key)
     reply.roster.CopyFrom(stored_roster(store, node, stretched))
     for known in (reply.nodes, reply.roster.nodes) if replaced is not None else ():
@@ -140,7 +138,7 @@ def plan_join(
             "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
             f"`fairway node label {node.meta.name} {INGRESS_LABEL}=true`"
         )
-    return builder, reply
+    return reply
 
 
 def _pools(cluster: objects.Cluster) -> tuple[str, str]:
@@ -154,12 +152,12 @@ def host_network(block: str, ordinal: int, mac: str) -> objects.NodeNetwork:
 
 
 def _lease_network(
-    builder: TransactionBuilder, leases: HostLeases, node_id: str, tunnel_mac: Callable[[str], str]
+    draft: Draft, leases: HostLeases, node_id: str, tunnel_mac: Callable[[str], str]
 ) -> objects.NodeNetwork:
     block_lease, block = leases.host_block(node_id)
     ordinal_lease, ordinal = leases.node_ordinal(node_id)
-    builder.create(block_lease)
-    builder.create(ordinal_lease)
+    draft.create(block_lease)
+    draft.create(ordinal_lease)
     return host_network(block, ordinal, tunnel_mac(node_id))
 
 

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from daemon.leader.node_certificates import sign_renewal
 from daemon.network.sites.roster import stored_roster
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import tokens
@@ -15,15 +16,15 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.key_wrapping import cluster_key_for
 from daemon.node.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.node.identity.own_renewal import backdated
-from daemon.node.identity.renewal_plan import has_api_name, sign_renewal
+from daemon.node.identity.renewal_plan import has_api_name
 from daemon.node.rpc.errors import removal
 from daemon.operations.join.plan import plan_join
+from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 if TYPE_CHECKING:
     from daemon.leader.writer import Writer
@@ -66,14 +67,12 @@ class Registration:
             store = self._writer().store
             return host_pb2.JoinReply(roster=stored_roster(store, _member(store, node_id_of(key))))
 
-        def plan(
-            store: Store, now_unix_ms: int, _new_id: Callable[[], str]
-        ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+        def plan(draft: Draft) -> host_pb2.JoinReply:
             if not request.token_id:
-                return self._renew(store, request, node_id_of(key), now_unix_ms)
-            return self._plan(store, request, key, now_unix_ms, peer_address)
+                return self._renew(draft, request, node_id_of(key))
+            return self._plan(draft, request, key, peer_address)
 
-        reply, _ = await self._writer().commit(plan, "join")
+        reply = await self._writer().commit(plan, "join")
         if not request.token_id:
             logger.info(
                 "%s (%s) has a new certificate; its old one was no longer valid", request.name[:64], peer_address
@@ -88,22 +87,19 @@ class Registration:
             return None
         try:
             node_id = node_id_of(requested_key(request.certificate_request_pem))
-            return self._renew(store, request, node_id, backdated(clock.unix_ms()))[1]
+            return self._renew(Draft(store, backdated(clock.unix_ms()), str), request, node_id)
         except (Refused, ValueError):
             return None
 
-    def _renew(
-        self, store: Store, request: host_pb2.JoinRequest, node_id: str, now_unix_ms: int
-    ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+    def _renew(self, draft: Draft, request: host_pb2.JoinRequest, node_id: str) -> host_pb2.JoinReply:
         """Who has the certificate can do nothing with it without the node's key, which signed the request."""
-        _member(store, node_id)
+        _member(draft.store, node_id)
         pem = request.certificate_request_pem
-        builder, renewed = sign_renewal(store, self._identity.cluster_key, node_id, pem, now_unix_ms)
-        return builder, host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
+        renewed = sign_renewal(draft, self._identity.cluster_key, node_id, pem)
+        return host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
 
-    def _plan(
-        self, store: Store, request: host_pb2.JoinRequest, key: PublicKey, now_unix_ms: int, seen: str
-    ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
+    def _plan(self, draft: Draft, request: host_pb2.JoinRequest, key: PublicKey, seen: str) -> host_pb2.JoinReply:
+        store = draft.store
         cluster_key = cluster_key_for(store, self._identity)
         cluster = cluster_of(store)
 
@@ -112,7 +108,7 @@ class Registration:
             authority = open_authority(cluster, cluster_key)
             holders = store.get(objects.Node, node_id_of(public_key)), store.get(objects.JoinToken, request.token_id)
             api_name = any(has_api_name(cluster, each.role) for each in holders if each is not None)
-            pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms, api_name)
+            pem = authority.sign_node(public_key, cluster.meta.id, draft.now_unix_ms, api_name)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 
-        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key, seen)
+        return plan_join(draft, request, key, LeasePool(store), self._tunnel_mac, sign, cluster_key, seen)

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
-
 import grpc
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
-from daemon.leader.writer import Author
 from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import opened_field, seal_fields
 from daemon.node.rpc.fan_out import ask_each
@@ -18,7 +14,6 @@ from daemon.operations.maintenance.plan import Question, in_progress, may_start_
 from daemon.operations.maintenance.runs import open_runs
 from daemon.operations.maintenance.safety import Consensus
 from daemon.operations.maintenance.schedules import next_schedule, plan_window
-from daemon.state.draft import Draft
 from proto.maintenance_pb2 import (
     Maintenance,
     MaintenanceHost,
@@ -28,11 +23,7 @@ from proto.maintenance_pb2 import (
 )
 from proto.process import clock
 from raft.status import RaftStatus
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.maintenance.runs import step_of
-
-T = TypeVar("T")
 
 BUSY_LOOK_S, WAITING_LOOK_S, IDLE_LOOK_S = 0.2, 1.0, 60.0
 ANSWER_S_MAX = 10.0
@@ -51,17 +42,6 @@ def consensus_of(status: RaftStatus) -> Consensus:
         and 0 <= peer.lag_entries <= VOTER_LAG_ENTRIES_MAX
     }
     return Consensus(leader_id, voters, voters & {leader_id, *following})
-
-
-async def commit_draft(context: VoterContext, change: Callable[[Draft], T], actor: str | Author = "leader") -> T:
-    """Raises Refused."""
-
-    def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, T]:
-        draft = Draft(store, now, new_id)
-        value = change(draft)
-        return draft.builder(), value
-
-    return (await context.leading().writer.commit(plan, actor))[0]
 
 
 class Maintainer:
@@ -94,7 +74,9 @@ class Maintainer:
                 answers[question(*visited)] = said or "it does not answer"
 
         await ask_each(busy, ask)
-        await commit_draft(context, lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers))
+        await context.leading().writer.commit(
+            lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers)
+        )
         return BUSY_LOOK_S if busy else WAITING_LOOK_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
@@ -134,7 +116,7 @@ class Maintainer:
         schedule = next_schedule(self._context.store)
         if schedule is None:
             return None
-        await commit_draft(self._context, lambda draft: plan_window(draft, self._copy_script))
+        await self._context.leading().writer.commit(lambda draft: plan_window(draft, self._copy_script))
         return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_LOOK_S)
 
     def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:

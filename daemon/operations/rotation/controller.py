@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
 import grpc
 import trio
@@ -14,10 +13,9 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.rpc.relay import host_method, relay
 from daemon.operations.rotation.plan import is_running, plan_next_phase
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.rotation_pb2 import CheckRotationRequest, Rotation
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.words import names_text
 
 logger = logging.getLogger(__name__)
@@ -77,16 +75,16 @@ class RotationDriver:
         if (left_s := self._settled_s - trio.current_time()) > 0:
             return left_s
         try:
-            await self._voter.leading().writer.commit(self._plan, "leader")
+            await self._voter.leading().writer.commit(self._plan)
         except Refused as refused:
             self._problem = refused.message if refused.kind is not Kind.UNAVAILABLE else ""
             raise
         return 0
 
-    def _plan(self, store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
-        if _step_of(cluster_of(store).rotation) != self._step:
-            return TransactionBuilder(), None
-        return plan_next_phase(store, self._voter.identity, now_unix_ms, new_id), None
+    def _plan(self, draft: Draft) -> None:
+        if _step_of(cluster_of(draft.store).rotation) != self._step:
+            return
+        plan_next_phase(draft, self._voter.identity)
 
     def _awaited(self, rotation: Rotation) -> list[objects.Node]:
         nodes = self._voter.store.table(objects.Node)

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from copy import deepcopy
 
+from daemon.access.client_renewal import plan_admin
 from daemon.access.level import require_access_level
 from daemon.access.revocations import revocation_key
 from daemon.network.ingress.certificates.route_ca import replace_route_ca
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import ca_context, cluster_of, open_authority, open_newest_authority, sealed_ca_key
 from daemon.node.identity.certificates import CertificateAuthority
-from daemon.node.identity.client_renewal import plan_admin
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.key_wrapping import cluster_key_for, wrap
 from daemon.node.identity.keys import PublicKey, public_key_sha256, requested_key
 from daemon.node.identity.sealing import keys_in, new_key, seal
 from daemon.operations.rotation.resealing import plan_resealing
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_node
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
@@ -27,7 +27,6 @@ from proto.http_pb2 import Certificate
 from proto.rotation_pb2 import Authority, Rotation, StartRotationReply, StartRotationRequest
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.http.routes import CLUSTER_ISSUER
 
 REQUEST_ID_CHARACTERS_MAX = 64
@@ -37,21 +36,15 @@ def is_running(rotation: Rotation) -> bool:
     return rotation.phase not in (Rotation.PHASE_UNSPECIFIED, Rotation.PHASE_DONE)
 
 
-def plan_start(
-    store: Store,
-    identity: Identity,
-    request: StartRotationRequest,
-    operator: str,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
-) -> tuple[StartRotationReply, TransactionBuilder]:
+def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, operator: str) -> StartRotationReply:
     """Begins a rotation, or joins the one that is running. `operator`: the name for the caller's new certificate;
     empty if the caller may have none. Raises Refused."""
+    store = draft.store
     _check(request)
     require_access_level(store, "rotations")
     operator_key = _operator_key(request) if operator and request.ca else None
     key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
-    builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
+    cluster, cluster_key = deepcopy(cluster_of(store)), cluster_key_for(store, identity)
     rotation = cluster.rotation
     repeated = bool(request.request_id) and request.request_id == rotation.request_id
     skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
@@ -64,46 +57,47 @@ def plan_start(
     if not was_running and not repeated:
         rotation.number += 1
         rotation.phase, rotation.ca, rotation.key = Rotation.PHASE_TRUST, request.ca, request.key
-        rotation.started_unix_ms = rotation.phase_since_unix_ms = now_unix_ms
+        rotation.started_unix_ms = rotation.phase_since_unix_ms = draft.now_unix_ms
         rotation.request_id, rotation.operator_key_sha256 = request.request_id, key_sha256
         rotation.stolen = request.stolen
         del rotation.skipped_node_ids[:]
         _check_routes(store, request)
         if request.stolen:
             _check_absent(store, skipped)
-            _revoke_join_tokens(store, builder, now_unix_ms)
+            _revoke_join_tokens(draft)
         if request.key:
             kept = revocation_key(store, identity)
             cluster.revocation_key_sealed = seal(cluster_key, kept, ca_context(cluster.meta.id))
             cluster_key += new_key()
-            _give_voters(store, builder, cluster_key)
+            _give_voters(draft, cluster_key)
         if request.ca:
-            _add_ca(cluster, cluster_key, now_unix_ms)
-            builder.extend(_plan_operators(store, rotation, operator, new_id))
+            _add_ca(cluster, cluster_key, draft.now_unix_ms)
+            _plan_operators(draft, rotation, operator)
     rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped})
     if cluster != cluster_of(store):
-        builder.update(cluster).needs(ACCESS_LEVEL)
+        draft.update(cluster)
+        draft.needs(ACCESS_LEVEL)
     reply = StartRotationReply(rotation=rotation, was_running=was_running)
     # Only for the key that began the rotation: whoever has the old CA's key can pass for any operator.
     if operator_key is not None and rotation.ca and key_sha256 == rotation.operator_key_sha256:
         authority = open_newest_authority(cluster, cluster_key)
-        reply.operator_certificate_pem = authority.sign_operator(operator_key, cluster.meta.id, operator, now_unix_ms)
+        reply.operator_certificate_pem = authority.sign_operator(
+            operator_key, cluster.meta.id, operator, draft.now_unix_ms
+        )
         reply.ca_pem = bundle_of(cluster)
-    return reply, builder
+    return reply
 
 
-def plan_next_phase(
-    store: Store, identity: Identity, now_unix_ms: int, new_id: Callable[[], str]
-) -> TransactionBuilder:
+def plan_next_phase(draft: Draft, identity: Identity) -> None:
     """For when all hosts have done their part of the present one. While something is sealed under the old key, it plans
     to seal that again instead. Raises Refused."""
-    builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
+    cluster, cluster_key = deepcopy(cluster_of(draft.store)), cluster_key_for(draft.store, identity)
     rotation = cluster.rotation
     if rotation.phase == Rotation.PHASE_TRUST:
         rotation.phase = Rotation.PHASE_RENEW
         if rotation.key:
-            _give_voters(store, builder, b"".join(reversed(keys_in(cluster_key))))
-            if len(store.table(Certificate)):
+            _give_voters(draft, b"".join(reversed(keys_in(cluster_key))))
+            if len(draft.store.table(Certificate)):
                 cluster.route_key_epoch += 1
         if rotation.ca:
             cluster.ca_certificate_pem = cluster.authorities[-1].certificate_pem
@@ -111,18 +105,19 @@ def plan_next_phase(
     elif rotation.phase == Rotation.PHASE_RENEW:
         rotation.phase = Rotation.PHASE_DROP
         if rotation.key:
-            if len(resealing := plan_resealing(store, cluster_key)):
-                return resealing
-            _give_voters(store, builder, keys_in(cluster_key)[0])
-            rotation.key_replaced_unix_ms = now_unix_ms
+            plan_resealing(draft, cluster_key)
+            if draft.change_count:
+                return
+            _give_voters(draft, keys_in(cluster_key)[0])
+            rotation.key_replaced_unix_ms = draft.now_unix_ms
         if rotation.ca:
             cluster.authorities[-2].trusted = False
-            replace_route_ca(store, identity, builder, now_unix_ms, new_id, stolen=rotation.stolen)
-            rotation.ca_replaced_unix_ms = now_unix_ms
+            replace_route_ca(draft, identity, stolen=rotation.stolen)
+            rotation.ca_replaced_unix_ms = draft.now_unix_ms
     else:
         rotation.phase = Rotation.PHASE_DONE
-    rotation.phase_since_unix_ms = now_unix_ms
-    return builder.update(cluster)
+    rotation.phase_since_unix_ms = draft.now_unix_ms
+    draft.update(cluster)
 
 
 def _check(request: StartRotationRequest) -> None:
@@ -158,13 +153,12 @@ def _check_absent(store: Store, skipped: set[str]) -> None:
         )
 
 
-def _revoke_join_tokens(store: Store, builder: TransactionBuilder, now_unix_ms: int) -> None:
+def _revoke_join_tokens(draft: Draft) -> None:
     """The stolen host has joined with one of them."""
-    for token in store.table(objects.JoinToken):
-        if not token.revoked and token.expires_unix_ms > now_unix_ms:
-            after = deepcopy(token)
+    for token in draft.store.table(objects.JoinToken):
+        if not token.revoked and token.expires_unix_ms > draft.now_unix_ms:
+            after = draft.edit(token)
             after.revoked = True
-            builder.update(after)
 
 
 def _operator_key(request: StartRotationRequest) -> PublicKey | None:
@@ -174,22 +168,20 @@ def _operator_key(request: StartRotationRequest) -> PublicKey | None:
         raise Refused(f"operator_request_pem cannot be used: {error}") from error
 
 
-def _plan_operators(store: Store, rotation: Rotation, starter: str, new_id: Callable[[], str]) -> TransactionBuilder:
+def _plan_operators(draft: Draft, rotation: Rotation, starter: str) -> None:
     """An operator gets a certificate from the new CA by a key that its account lists. Operators' contexts are made on
     voters, so after a theft only the starter's new key counts."""
-    builder, key_sha256 = TransactionBuilder(), rotation.operator_key_sha256
-    if key_sha256 and not (rotation.stolen and store.table(Account).unique("name", starter)):
-        builder = plan_admin(store, RecordAdminRequest(name=starter, public_key_sha256=key_sha256), new_id)
-    for account in store.table(Account) if rotation.stolen else ():
+    key_sha256 = rotation.operator_key_sha256
+    if key_sha256 and not (rotation.stolen and draft.store.table(Account).unique("name", starter)):
+        plan_admin(draft, RecordAdminRequest(name=starter, public_key_sha256=key_sha256))
+    for account in draft.store.table(Account) if rotation.stolen else ():
         if account.kind == Account.KIND_OPERATOR:
-            after = deepcopy(account)
+            after = draft.edit(account)
             after.renewed_keys_sha256[:] = [key_sha256] if key_sha256 and account.meta.name == starter else []
-            builder.update(after)
-    return builder
 
 
-def _give_voters(store: Store, builder: TransactionBuilder, cluster_key: bytes) -> None:
-    for node in store.table(objects.Node):
+def _give_voters(draft: Draft, cluster_key: bytes) -> None:
+    for node in draft.store.table(objects.Node):
         if node.role != objects.NODE_ROLE_VOTER:
             continue
         if not node.public_key:
@@ -198,9 +190,8 @@ def _give_voters(store: Store, builder: TransactionBuilder, cluster_key: bytes) 
                 "was completed; start that host or remove it",
                 Kind.NOT_POSSIBLE,
             )
-        after = deepcopy(node)
+        after = draft.edit(node)
         after.wrapped_cluster_key = wrap(cluster_key, node)
-        builder.update(after)
 
 
 def _add_ca(cluster: objects.Cluster, cluster_key: bytes, now_unix_ms: int) -> None:

@@ -13,6 +13,7 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.key_wrapping import cluster_key_for
 from daemon.node.identity.registry_sealing import registry_context
 from daemon.node.identity.sealing import SealBroken, keys_in, seal, unseal
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, kind_of_message
 from raft.store import Store
@@ -35,18 +36,17 @@ def context_of(cluster_id: str, stored: Any, name: str) -> str:
     return field_context(cluster_id, stored, name)
 
 
-def plan_resealing(store: Store, cluster_key: bytes) -> TransactionBuilder:
+def plan_resealing(draft: Draft, cluster_key: bytes) -> None:
     """The next objects that are not sealed under the first of the keys; no operations when there are none.
 
     Raises Refused for one that no key opens."""
-    builder, cluster_id = TransactionBuilder(), cluster_of(store).meta.id
+    cluster_id = cluster_of(draft.store).meta.id
     for kind in SEALED_KINDS:
-        for stored in store.table(kind.message):
+        for stored in draft.store.table(kind.message):
             if stale := _unopened(stored, cluster_id, keys_in(cluster_key)[0]):
-                builder.update(_resealed(stored, stale, cluster_id, cluster_key))
-            if builder.size_bytes >= PLAN_BYTES_MAX or len(builder) >= OBJECTS_AT_ONCE_MAX:
-                return builder
-    return builder
+                draft.update(_resealed(stored, stale, cluster_id, cluster_key))
+            if draft.size_bytes >= PLAN_BYTES_MAX or draft.change_count >= OBJECTS_AT_ONCE_MAX:
+                return
 
 
 def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -> None:

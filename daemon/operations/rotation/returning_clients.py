@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cryptography import x509
 
+from daemon.access.client_renewal import account_of, knows_key, renewed_end_unix_ms
 from daemon.access.exchange import requested_key
 from daemon.access.revocation_cache import RevocationMemory
 from daemon.access.rights import rights_of
@@ -11,7 +12,6 @@ from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import certificates
 from daemon.node.identity.authority import cluster_of, open_for_clients
-from daemon.node.identity.client_renewal import account_of, knows_key, renewed_end_unix_ms
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
 from proto.formats.authorities import bundle_of, issuer_among

@@ -175,7 +175,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         return
 
     async def prune() -> None:
-        await voter.leading().writer.carry_out(plan_prune)
+        await voter.leading().writer.commit(plan_prune)
 
     enforcement = Enforcement(voter, memory)
     yield Feature(

@@ -41,7 +41,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
     if voter is not None:
 
         async def choose_relay() -> None:
-            await voter.leading().writer.carry_out(lambda store, _: plan_relay(store))
+            await voter.leading().writer.commit(plan_relay)
 
         wakes = changes_to("nodes")
         yield Feature(leader_loops=[Loop("relay", 10, choose_relay, wakes, settle_s=0.1, needed=is_any_stretched)])

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-from copy import deepcopy
-
 from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of
+from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.routes import check_page_route
 from net.proxy.web_page import page_frontends
 from proto.web_page_pb2 import SetWebPageRequest
 from raft.features import MONITORING_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.http.routes import CLUSTER_ISSUER, ROUTE
 from spec.problems import At, Findings
 
 NETWORKS_MAX = 256
 
 
-def plan_web_page(store: Store, request: SetWebPageRequest) -> TransactionBuilder:
+def plan_web_page(draft: Draft, request: SetWebPageRequest) -> None:
     """Raises Refused."""
-    before = cluster_of(store)
-    after = deepcopy(before)
+    before = cluster_of(draft.store)
+    after = draft.edit(before)
     after.ClearField("web_page")
     if request.HasField("page"):
-        require_level(store, MONITORING_LEVEL, "web pages behind a route")
+        require_level(draft.store, MONITORING_LEVEL, "web pages behind a route")
         page = after.web_page
         page.CopyFrom(request.page)
         page.host, page.issuer = page.host.lower().removesuffix("."), page.issuer or CLUSTER_ISSUER
@@ -37,5 +34,4 @@ def plan_web_page(store: Store, request: SetWebPageRequest) -> TransactionBuilde
         ROUTE.check(route, At(findings))
         for problem in findings.problems:
             raise Refused(str(problem))
-        check_page_route(store, route)
-    return TransactionBuilder().update(after) if after != before else TransactionBuilder()
+        check_page_route(draft.store, route)

@@ -13,6 +13,7 @@ from ipaddress import IPv4Network, ip_network
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.address_pools import Reached, network_text
 from daemon.node.identity.network_settings import read_pool
+from daemon.state.draft import Draft
 from daemon.state.leases import FLOATING_PREFIX, block_count
 from daemon.state.level import require_level
 from proto import objects_pb2 as objects
@@ -20,7 +21,6 @@ from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
 from proto.rules.paths import INNER_POOL
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.words import names_text
 
 _PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
@@ -46,20 +46,20 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
 
 
 def plan_grow_pools(
-    store: Store, request: GrowPoolsRequest, reached: Mapping[str, Sequence[Reached]]
-) -> tuple[TransactionBuilder, GrowPoolsReply]:
+    draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[Reached]]
+) -> GrowPoolsReply:
     """`reached`: by node id, the networks that each host has a route to, of those that have answered. Raises
     Refused."""
-    before, after = next(iter(store.table(objects.Cluster))), grown(store, request)
+    before, after = next(iter(draft.store.table(objects.Cluster))), grown(draft.store, request)
     reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
     if after == before:
-        return TransactionBuilder(), reply
+        return reply
     pools = [IPv4Network(each) for each in (after.network.host_pool, after.network.vip_pool)]
     added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
     unasked: list[str] = []
     cut_off: dict[str, list[str]] = {}  # host names by network, in words
     hidden: dict[str, list[str]] = {}
-    for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
+    for node in sorted(draft.store.table(objects.Node), key=lambda node: node.meta.name):
         if node.meta.id not in reached:
             unasked.append(node.meta.name)
         for network in reached.get(node.meta.id, ()):
@@ -77,7 +77,8 @@ def plan_grow_pools(
         f"the part of {each} that lies in the pool is out of reach for {names_text(names, 'hosts')} now"
         for each, names in hidden.items()
     )
-    return TransactionBuilder().update(after), reply
+    draft.update(after)
+    return reply
 
 
 def _larger(what: str, present: str, wanted: str) -> IPv4Network:

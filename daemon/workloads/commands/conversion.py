@@ -54,5 +54,5 @@ def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node
         return "its host does not answer"
     if volume.problem or claims.is_lost(volume):
         return volume.problem or "it was set aside by a failover"
-    as_stored = Draft(draft.store, draft.now_unix_ms, draft.new_id)
+    as_stored = draft.scratch()
     return why_busy(as_stored, Group(as_stored, volume, nodes))

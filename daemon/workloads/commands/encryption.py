@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from daemon.leader.encryption.plan import KEY_AGE_MS_MIN, goal_of, way_of
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
-def plan_update_encryption(store: Store, request: control.UpdateEncryptionRequest) -> TransactionBuilder:
+def plan_update_encryption(draft: Draft, request: control.UpdateEncryptionRequest) -> None:
     """Notes what is wanted; no operations where it is so already. Raises Refused."""
-    builder = TransactionBuilder()
-    before = next(iter(store.table(objects.Cluster)))
-    after = objects.Cluster()
-    after.CopyFrom(before)
+    before = next(iter(draft.store.table(objects.Cluster)))
+    after = draft.edit(before)
     settings = after.network
     if request.encryption != objects.ENCRYPTION_UNSPECIFIED:
         settings.encryption = request.encryption
@@ -33,6 +30,3 @@ def plan_update_encryption(store: Store, request: control.UpdateEncryptionReques
         # One that is on its way already is what was asked for.
         if way_of(after.encryption).sending == goal_of(after, after.encryption.sending_since_unix_ms):
             after.encryption.rotation_asked = True
-    if after != before:
-        builder.update(after)
-    return builder

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from daemon.leader.orchestration.services.job_runs import begin_run, going
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import id_of
 from daemon.state.disk_use import is_disk_stopped
+from daemon.state.draft import Draft
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
 from daemon.state.tasks import after_end, ended, named_volumes, succeeded, wanted
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 NAME_CHARACTERS_MAX = 63  # a label of DNS
 ONCE_CHARACTERS = 6
@@ -47,7 +46,7 @@ def failed_before(service: objects.Service, tasks: Iterable[objects.Task]) -> li
     return ["its last task has failed"] if given_up else []
 
 
-def plan_trigger(service: objects.Service, now_unix_ms: int) -> tuple[objects.Service, TransactionBuilder]:
+def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     """The job as it is with another run. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if not is_job(service.spec):
@@ -59,25 +58,22 @@ def plan_trigger(service: objects.Service, now_unix_ms: int) -> tuple[objects.Se
         raise Refused(
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
         )
-    after = objects.Service()
-    after.CopyFrom(service)
-    begin_run(after, now_unix_ms)
-    return after, TransactionBuilder().update(after)
+    after = draft.edit(service)
+    begin_run(after, draft.now_unix_ms)
+    return after
 
 
-def plan_run_once(
-    store: Store, service: objects.Service, request: control.RunOnceRequest, new_id: Callable[[], str]
-) -> tuple[objects.Service, TransactionBuilder]:
+def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOnceRequest) -> objects.Service:
     """A job of one task as that of a service, without what its clients see of it. Raises Refused."""
-    identifier = id_of(request.request_id) if request.request_id else new_id()
-    made = store.get(objects.Service, identifier)
+    identifier = id_of(request.request_id) if request.request_id else draft.new_id()
+    made = draft.store.get(objects.Service, identifier)
     if made is not None:  # the answer to the first try was lost
-        return made, TransactionBuilder()
+        return made
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
     # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
-    tasks = store.table(objects.Task).by("service", service.meta.id)
+    tasks = draft.store.table(objects.Task).by("service", service.meta.id)
     slot = min((task.slot for task in tasks if wanted(task) and is_disk_stopped(task)), default=0)
     if has_own_volumes(service.spec) and named_volumes(service.spec) and not slot:
         raise Refused(
@@ -95,7 +91,9 @@ def plan_run_once(
     container.working_dir = request.working_dir or container.working_dir
     if request.attached:
         container.attached, container.tty, container.stdin_open = True, request.tty, request.stdin
-    return once, TransactionBuilder().create(once).needs(WORKLOADS_LEVEL)
+    draft.create(once)
+    draft.needs(WORKLOADS_LEVEL)
+    return once
 
 
 def once_of(service: objects.Service, identifier: str) -> objects.Service:

@@ -25,23 +25,20 @@ from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.rules.paths import public_place, zone_of
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.words import names_text
 
 REASON_CHARACTERS_MAX = 300
 
 
-def plan_update_node(
-    store: Store, request: control.UpdateNodeRequest, actor: str = "", now_unix_ms: int = 0
-) -> tuple[objects.Node, TransactionBuilder]:
+def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: str = "") -> objects.Node:
     """The node as it will be: availability, labels and public address. Raises Refused."""
-    builder = TransactionBuilder()
+    store = draft.store
     before = find_node(store, request.node)
-    after = deepcopy(before)
+    after = draft.edit(before)
     if request.availability == objects.AVAILABILITY_ACTIVE:
         _activate(after)
     elif request.availability != objects.AVAILABILITY_UNSPECIFIED:
-        _cordon(after, request, actor, now_unix_ms)
+        _cordon(after, request, actor, draft.now_unix_ms)
     for key in request.remove_labels:
         if key not in before.meta.labels:
             raise Refused(f"{before.meta.name} has no label {key!r}", Kind.NOT_FOUND)
@@ -57,13 +54,11 @@ def plan_update_node(
         cluster = rules.with_node(store, cluster, after)
         if not request.force:
             rules.check_zone_change(store, before, after)
-    if after != before:
-        builder.update(after)
     if serves_ingress(before) and not serves_ingress(after) and _issues_route_keys(store):
         cluster = _with_new_route_keys(cluster)
     if cluster != cluster_of(store):
-        builder.update(cluster)
-    return after, builder
+        draft.update(cluster)
+    return after
 
 
 def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
@@ -107,21 +102,21 @@ def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, 
     set_cordon(node, cordon)
 
 
-def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[str, TransactionBuilder]:
+def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     """What to tell, and the transaction: the node, its leases, and its tasks as lost for good.
 
     Raises Refused (NOT_POSSIBLE) where something would be lost, unless the request says force."""
+    store = draft.store
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
     volumes = store.table(objects.Volume).by("node", node.meta.id)
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
         _check_none_kept(node, tasks)
-    builder = TransactionBuilder()
     for lease in leases_held_by(store, node.meta.id):
-        builder.delete(lease)
+        draft.delete(lease)
     for task in tasks:
-        lose_task(store, builder, task, f"host {node.meta.name} was removed from the cluster")
+        lose_task(draft, task, f"host {node.meta.name} was removed from the cluster")
     volumes = [_guarded(each) for each in volumes] if cluster_of(store).strict else volumes
     for volume in volumes:
         after = deepcopy(volume)
@@ -130,19 +125,18 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
                 note_loss(after)
             after.node_id = ""
         if after != store.get(objects.Volume, volume.meta.id):
-            builder.update(after)
+            draft.update(after)
     for image in store.table(objects.Image):
         if node.meta.id in image.node_ids:
-            known = deepcopy(image)
+            known = draft.edit(image)
             known.node_ids.remove(node.meta.id)
-            builder.update(known)
     cluster = without_its_route_keys(store, without_permissions_on(cluster_of(store), node.meta.id), node)
     if cluster != cluster_of(store):
-        builder.update(cluster)
-    builder.delete(node)
+        draft.update(cluster)
+    draft.delete(node)
     message = f"{node.meta.name} was removed."
-    draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
-    if taken := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
+    nodes = {each.meta.id: each for each in store.table(objects.Node)}
+    if taken := [each for each in volumes if _taken_over(Group(draft.scratch(), each, nodes), each)]:
         message += f" Other hosts take over {_volumes(taken)}."
     if waiting := [each for each in volumes if each not in taken and is_guarded(each) and has_held_data(each)]:
         message += f" The tasks of {_volumes(waiting)} wait for `fairway volume restore --all`."
@@ -154,7 +148,7 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
     had_keys = node.voter or serves_ingress(node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
-    return message, builder
+    return message
 
 
 def _guarded(volume: objects.Volume) -> objects.Volume:
@@ -208,12 +202,10 @@ def _volumes(volumes: list[objects.Volume]) -> str:
     return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', len(names))}"
 
 
-def lose_task(store: Store, builder: TransactionBuilder, task: objects.Task, why: str) -> None:
-    after = deepcopy(task)
+def lose_task(draft: Draft, task: objects.Task, why: str) -> None:
+    after = draft.edit(task)
     if not ended(task):
         mark_lost(after, why)
     after.address = ""
-    if after != task:
-        builder.update(after)
-    for lease in leases_held_by(store, task.meta.id):
-        builder.delete(lease)
+    for lease in leases_held_by(draft.store, task.meta.id):
+        draft.delete(lease)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import find_node, find_tenant
 from daemon.state.permissions import (
@@ -34,7 +35,6 @@ from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from proto.rules.roles import scope_text
 from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, SITES_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import normalise
 from spec.app import DEFAULT_TENANT, app_name_problem
@@ -45,24 +45,24 @@ _RECEIVER = re.compile(r"(?:[a-z+]{3,8}:/)?/[!-~]+")
 _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl/syslog.pem"
 
 
-def plan_allow(
-    store: Store, request: control.AllowRequest, actor: str, now_unix_ms: int, tenant: str = ""
-) -> tuple[Permission, TransactionBuilder]:
+def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: str = "") -> Permission:
     """The permission as it is stored; one that is there already stays as it was. `tenant`: the one that the call
     names. Raises Refused."""
-    wanted = _settled(store, request.permission, request.node, tenant)
-    knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(store))
+    wanted = _settled(draft.store, request.permission, request.node, tenant)
+    knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
     wanted.delegated = knowingly and not wanted.limit and not request.admins_only
-    cluster = _cluster(store)
+    cluster = _cluster(draft.store)
     same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
     if same and not request.admins_only and same[0].read_only <= wanted.read_only:
-        return same[0], TransactionBuilder()
-    wanted.actor, wanted.since_unix_ms = actor, now_unix_ms
+        return same[0]
+    wanted.actor, wanted.since_unix_ms = actor, draft.now_unix_ms
     kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
     if request.admins_only:  # takes back one that was delegated
         kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
-    builder = with_permissions(store, [*kept, wanted])
-    return wanted, builder.needs(ACCESS_LEVEL) if tenant else builder
+    with_permissions(draft, [*kept, wanted])
+    if tenant:
+        draft.needs(ACCESS_LEVEL)
+    return wanted
 
 
 def delegation_warnings(permission: Permission) -> list[str]:
@@ -73,7 +73,7 @@ def delegation_warnings(permission: Permission) -> list[str]:
     return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
 
 
-def with_permissions(store: Store, permissions: list[Permission]) -> TransactionBuilder:
+def with_permissions(draft: Draft, permissions: list[Permission]) -> None:
     """Replaces the cluster's. Raises Refused (EXHAUSTED)."""
     if len(permissions) > PERMISSIONS_MAX:
         raise Refused(
@@ -81,16 +81,16 @@ def with_permissions(store: Store, permissions: list[Permission]) -> Transaction
             "`fairway allow rm` takes them back",
             Kind.EXHAUSTED,
         )
-    after = deepcopy(_cluster(store))
+    after = deepcopy(_cluster(draft.store))
     del after.permissions[:]
     after.permissions.extend(permissions)
-    return TransactionBuilder().needs(COMPOSE_LEVEL).update(after)
+    draft.needs(COMPOSE_LEVEL)
+    draft.update(after)
 
 
-def plan_disallow(
-    store: Store, request: control.DisallowRequest, tenant: str = ""
-) -> tuple[control.DisallowReply, TransactionBuilder]:
+def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = "") -> control.DisallowReply:
     """What is taken back. Tasks that run go on. Raises Refused (NOT_FOUND) where nothing is like it."""
+    store = draft.store
     wanted = _settled(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
     isolated = isolated_tenants(store)
@@ -104,7 +104,8 @@ def plan_disallow(
     names = _names(store)
     removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
     kept = [each for each in cluster.permissions if each not in leaving]
-    return control.DisallowReply(removed=removed), with_permissions(store, kept)
+    with_permissions(draft, kept)
+    return control.DisallowReply(removed=removed)
 
 
 def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.network_values import frontend_value
 from daemon.node.host.policies import policy_value
+from daemon.state.draft import Draft
 from daemon.state.endpoints import frontend_of
 from daemon.state.level import require_level
 from daemon.state.lookup import find_policy
@@ -20,7 +21,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import SITES_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.exports import names_regions
@@ -32,11 +32,10 @@ TENANT_POLICIES_MAX = 200  # of an isolated tenant
 Change = control.PolicyChange
 
 
-def plan_apply_policies(
-    store: Store, request: control.ApplyPoliciesRequest, new_id: Callable[[], str]
-) -> tuple[control.ApplyPoliciesReply, TransactionBuilder]:
+def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> control.ApplyPoliciesReply:
     """Creates or replaces all of them. Raises Refused."""
-    builder, reply = TransactionBuilder(), control.ApplyPoliciesReply()
+    store = draft.store
+    reply = control.ApplyPoliciesReply()
     if not request.policies:
         raise Refused("there is no policy to apply")
     seen: set[tuple[str, str]] = set()
@@ -57,12 +56,12 @@ def plan_apply_policies(
             require_level(store, SITES_LEVEL, "policies for other regions")
         if wanted.meta.tenant not in tenants:
             tenants.add(wanted.meta.tenant)
-            builder.create(objects.Tenant(meta=objects.Meta(id=new_id(), name=wanted.meta.tenant, format=1)))
+            draft.create(objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=wanted.meta.tenant, format=1)))
         before = table.unique("name", key)
         change = reply.changes.add(name=wanted.meta.name, tenant=wanted.meta.tenant, action=Change.UNCHANGED)
         if before is None:
-            wanted.meta.id, wanted.meta.format = new_id(), 1
-            builder.create(wanted)
+            wanted.meta.id, wanted.meta.format = draft.new_id(), 1
+            draft.create(wanted)
             change.action = Change.CREATE
         else:
             labels = dict(wanted.meta.labels)
@@ -70,14 +69,14 @@ def plan_apply_policies(
             wanted.meta.labels.clear()
             wanted.meta.labels.update(labels)
             if wanted != before:
-                builder.update(wanted)
+                draft.update(wanted)
                 change.action = Change.UPDATE
         if change.action != Change.UNCHANGED:
             changed[index] = wanted
         reply.warnings.extend(_warnings(store, wanted))
     _check_count(store, [change.tenant for change in reply.changes if change.action == Change.CREATE])
     check_policies(changed)
-    return reply, builder
+    return reply
 
 
 def _check_count(store: Store, created: list[str]) -> None:
@@ -90,10 +89,11 @@ def _check_count(store: Store, created: list[str]) -> None:
             raise Refused(f"tenant {tenant} would have more than {TENANT_POLICIES_MAX} policies", Kind.EXHAUSTED)
 
 
-def plan_remove_policy(store: Store, text: str) -> tuple[objects.Policy, TransactionBuilder]:
+def plan_remove_policy(draft: Draft, text: str) -> objects.Policy:
     """Raises Refused where there is no such policy."""
-    policy = find_policy(store, text)
-    return policy, TransactionBuilder().delete(policy)
+    policy = find_policy(draft.store, text)
+    draft.delete(policy)
+    return policy
 
 
 def _complete(asked: objects.Policy) -> objects.Policy:

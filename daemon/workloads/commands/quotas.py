@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import check_written_quota
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
 from daemon.state.quota import Use, amount_text, amount_words, quota_of, use_by
 from daemon.state.services import is_job, slots_of
@@ -14,7 +15,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.problems import At, Findings
 from spec.tenants import QUOTA, needs_isolation_level
@@ -22,9 +22,7 @@ from spec.tenants import QUOTA, needs_isolation_level
 FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
 
 
-def plan_set_quota(
-    store: Store, request: control.SetQuotaRequest, new_id: Callable[[], str]
-) -> tuple[control.QuotaView, TransactionBuilder]:
+def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.QuotaView:
     """The quota as it will be, and what is used now. What is in use already stays, however low the quota is set.
 
     Raises Refused (INVALID)."""
@@ -39,36 +37,35 @@ def plan_set_quota(
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
     newer = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
-    builder = TransactionBuilder().needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
+    draft.needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
     if needs_isolation_level(request.quota):
-        builder.needs(ISOLATION_LEVEL)
-    before = store.table(objects.Tenant).unique("name", request.tenant)
+        draft.needs(ISOLATION_LEVEL)
+    before = draft.store.table(objects.Tenant).unique("name", request.tenant)
     after = objects.Tenant()
     if before is not None:
         after.CopyFrom(before)
     else:
-        after.meta.CopyFrom(objects.Meta(id=new_id(), name=request.tenant, tenant=request.tenant, format=1))
+        after.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=request.tenant, tenant=request.tenant, format=1))
     after.quota.SetInParent()
     after.quota.MergeFrom(request.quota)
     for name in request.unbound:
         after.quota.ClearField(name)  # type: ignore[arg-type]
     check_written_quota(after)
     if before is None:
-        builder.create(after)
+        draft.create(after)
     elif after != before:
-        builder.update(after)
-    return _view(Holdings(store, request.tenant), after), builder
+        draft.update(after)
+    return _view(Holdings(draft.store, request.tenant), after)
 
 
-def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, TransactionBuilder]:
+def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
     """The quota as it was. Raises Refused (NOT_FOUND)."""
-    before = find_tenant(store, name)
+    before = find_tenant(draft.store, name)
     if not before.HasField("quota"):
         raise Refused(f"tenant {name} has no quota", Kind.NOT_FOUND)
-    after = objects.Tenant()
-    after.CopyFrom(before)
+    after = draft.edit(before)
     after.ClearField("quota")
-    return _view(Holdings(store, name), before), TransactionBuilder().update(after)
+    return _view(Holdings(draft.store, name), before)
 
 
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from daemon.leader.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, left_alone, planned_moves
 from daemon.node.errors import Kind, Refused
@@ -12,8 +12,6 @@ from daemon.state.tenants import name_in_cluster, tenant_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import StoreView
 
 MOVES_A_MINUTE_MAX = 600
@@ -21,15 +19,11 @@ AFTER_MS_MAX = 86_400_000
 
 
 def plan_rebalance(
-    store: Store,
-    request: control.RebalanceRequest,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
-    out_of_time: OutOfTime = lambda: False,
-    tenant: str = "",
-) -> tuple[control.RebalanceReply, TransactionBuilder]:
+    draft: Draft, request: control.RebalanceRequest, out_of_time: OutOfTime = lambda: False, tenant: str = ""
+) -> control.RebalanceReply:
     """The moves as they would be made, as far as the time goes, and the transaction that begins. `tenant`: of the
     target, where the call names one. Raises Refused."""
+    store = draft.store
     before = next(iter(store.table(objects.Cluster)), None)
     if before is None:
         raise Refused("there is no cluster", Kind.NOT_POSSIBLE)
@@ -45,13 +39,13 @@ def plan_rebalance(
         _say(after.rebalancing, asked=False)
     elif not request.status_only:
         service_id = service.meta.id if service is not None else ""
-        draft = Draft(store, now_unix_ms, new_id)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         services = in_scope(store, service_id)
-        moves, complete = planned_moves(draft, services, nodes, out_of_time)
+        trial = draft.scratch()
+        moves, complete = planned_moves(trial, services, nodes, out_of_time)
         reply.moves.extend(_moves(moves))
         reply.more = not complete
-        reply.left_alone.extend(_left_alone(draft, services, nodes))
+        reply.left_alone.extend(_left_alone(trial, services, nodes))
         if (reply.moves or reply.more) and not request.plan_only:
             _say(after.rebalancing, asked=True)
             after.rebalancing.moves = 0
@@ -59,10 +53,10 @@ def plan_rebalance(
             after.rebalancing.target = name_in_cluster(service) if service is not None else ""
     reply.settings.CopyFrom(after.rebalance)
     reply.state.CopyFrom(after.rebalancing)
-    builder = TransactionBuilder()
     if after != before and not request.plan_only:
-        builder.needs(WORKLOADS_LEVEL).update(after)
-    return reply, builder
+        draft.needs(WORKLOADS_LEVEL)
+        draft.update(after)
+    return reply
 
 
 def _say(state: objects.Rebalancing, asked: bool) -> None:

@@ -8,6 +8,7 @@ from copy import deepcopy
 from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import waits_for
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_service, find_services, find_tasks
 from daemon.state.services import is_job
 from daemon.state.task_steps import tell_to_stop
@@ -16,18 +17,17 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 RESTARTED = "restarted by an operator"
 
 
-def plan_restart(store: Store, target: str, now_unix_ms: int) -> tuple[control.RestartReply, TransactionBuilder]:
+def plan_restart(draft: Draft, target: str) -> control.RestartReply:
     """What to tell, with the service as it will be, and the transaction. Raises Refused."""
     try:
-        find_services(store, target)
+        find_services(draft.store, target)
     except Refused:
-        return _restart_task(store, target)
-    return _restart_service(store, find_service(store, target), now_unix_ms)
+        return _restart_task(draft, target)
+    return _restart_service(draft, find_service(draft.store, target))
 
 
 def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:
@@ -59,9 +59,8 @@ def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
     return next((each.service for each in spec.depends_on if each.restart and each.service in replaced), "")
 
 
-def _restart_service(
-    store: Store, service: objects.Service, now_unix_ms: int
-) -> tuple[control.RestartReply, TransactionBuilder]:
+def _restart_service(draft: Draft, service: objects.Service) -> control.RestartReply:
+    store = draft.store
     name = _checked_name(service)
     if reason := _update_waits(store, service):
         raise Refused(
@@ -69,18 +68,18 @@ def _restart_service(
             f"give up the new version first: `fairway service rollback {name}`",
             Kind.NOT_POSSIBLE,
         )
-    builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
-    after = _restarted(store, service, RESTARTED, now_unix_ms)
-    builder.update(after)
+    draft.needs(WORKLOADS_LEVEL)
+    after = _restarted(store, service, RESTARTED, draft.now_unix_ms)
+    draft.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
     others = {each.meta.name: each for each in of_app if not each.removing and not is_job(each.spec)}
     replaced = {service.meta.name: None}
     for each in dependencies_first({other: others[other].spec for other in others}):
         if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
-            builder.update(_restarted(store, others[each], f"{RESTARTED}, with {of}", now_unix_ms, len(others)))
+            draft.update(_restarted(store, others[each], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others)))
             replaced[each] = None
     with_it = "".join(f", and those of {each}" for each in list(replaced)[1:])
-    return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}"), builder
+    return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}")
 
 
 def _update_waits(store: Store, service: objects.Service) -> str | None:
@@ -106,28 +105,26 @@ def _restarted(
     return after
 
 
-def _restart_task(store: Store, target: str) -> tuple[control.RestartReply, TransactionBuilder]:
+def _restart_task(draft: Draft, target: str) -> control.RestartReply:
     """The task is told to stop, and so its slot is without a task: the orchestrator makes another, whatever the restart
     policy says of tasks that end by themselves."""
-    found = [task for task in find_tasks(store, target) if wanted(task) and assigned(task)]
+    found = [task for task in find_tasks(draft.store, target) if wanted(task) and assigned(task)]
     if not found:
         raise Refused(f"no task {target!r} is wanted on a host; `fairway ps -a` says how it is", Kind.NOT_POSSIBLE)
     if len({(task.service_id, task.slot) for task in found}) > 1:
         names = ", ".join(sorted({f"{task.app}/{task.meta.name}" for task in found}))
         raise Refused(f"{target!r} is the name of several tasks ({names}); write APP/TASK")
-    service = store.get(objects.Service, found[0].service_id)
+    service = draft.store.get(objects.Service, found[0].service_id)
     if service is None:
         raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
     _checked_name(service)
-    builder = TransactionBuilder()
     for task in found:  # two of them while one replaces the other
-        edited = deepcopy(task)
+        edited = draft.edit(task)
         tell_to_stop(edited, RESTARTED)
         edited.ClearField("absence")  # a lost task is not to be resumed
-        builder.update(edited)
     name = f"{found[-1].app}/{found[-1].meta.name}"
     message = f"{name}: it is replaced"
-    return control.RestartReply(service=service, message=message, task_name=found[-1].meta.name), builder
+    return control.RestartReply(service=service, message=message, task_name=found[-1].meta.name)
 
 
 def _checked_name(service: objects.Service) -> str:

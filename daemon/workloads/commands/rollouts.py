@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.images import digests_of, image_of_digest, scopes_for, shipped_digests
 from daemon.state.leases import LeasePool
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
@@ -11,20 +12,19 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 Rollout = objects.Rollout
 Request = control.SteerRolloutRequest
 
 
 def plan_steer(
-    store: Store, service: objects.Service, request: control.SteerRolloutRequest, now_unix_ms: int
-) -> tuple[tuple[objects.Service, str], TransactionBuilder]:
+    draft: Draft, service: objects.Service, request: control.SteerRolloutRequest
+) -> tuple[objects.Service, str]:
     """(service as it will be, what to tell) and the transaction. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"{name} is being removed; deploy its app again to have it back", Kind.NOT_POSSIBLE)
-    builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
+    draft.needs(WORKLOADS_LEVEL)
     if request.action in (Request.ROLL_BACK, Request.ABORT):
         if request.action == Request.ABORT and (not _under_way(service) or service.rollout.back_to):
             raise Refused(
@@ -32,19 +32,16 @@ def plan_steer(
                 Kind.NOT_POSSIBLE,
             )
         revision = find_revision(service, request.to_revision)
-        _check_origins(store, service, revision)
+        _check_origins(draft.store, service, revision)
         why = "aborted" if request.action == Request.ABORT else ""
-        after, changes = plan_revert(store, LeasePool(store), service, revision, now_unix_ms, why)
-        changes.into(builder)
-        return (after, f"{name} goes back to revision {revision.generation}"), builder
-    after = objects.Service()
-    after.CopyFrom(service)
+        after, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, why)
+        changes.into(draft)
+        return (after, f"{name} goes back to revision {revision.generation}")
+    after = draft.edit(service)
     if not _under_way(service):
         raise Refused(f"{name} has no rollout in progress", Kind.NOT_POSSIBLE)
     message = f"{name}: {_step(after, request)}"
-    if after != service:
-        builder.update(after)
-    return (after, message), builder
+    return (after, message)
 
 
 def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:

@@ -3,7 +3,7 @@ sealed already (daemon/node/identity/file_sealing.py)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -11,6 +11,7 @@ from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
+from daemon.state.draft import Draft
 from daemon.state.files import kind_word
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
@@ -19,7 +20,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
@@ -42,12 +42,10 @@ def check_file(kind: int, name: str, content: bytes) -> None:
 class AppFiles:
     """Settles which version each file of an app's services is, and makes the versions that are new."""
 
-    store: Store
+    draft: Draft
     tenant: str
     app: str
     prepared: Sequence[objects.TaskFile]
-    builder: TransactionBuilder
-    new_id: Callable[[], str]
     _versions: dict[tuple[int, str], objects.TaskFile] = field(default_factory=dict)
     _new_bytes: int = 0
 
@@ -55,7 +53,7 @@ class AppFiles:
         """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for what is not in the cluster, CONFLICT
         for a name that is somebody else's."""
         if all_files(spec):
-            self.builder.needs(WORKLOADS_LEVEL)
+            self.draft.needs(WORKLOADS_LEVEL)
         for mount in all_files(spec):
             version = self._version(mount)
             mount.file_id, mount.version = version.meta.id, version.version
@@ -69,19 +67,19 @@ class AppFiles:
         return known
 
     def _external(self, mount: objects.FileMount) -> objects.TaskFile:
-        newest = newest_of(self.store, self.tenant, mount.kind, mount.name)
+        newest = newest_of(self.draft.store, self.tenant, mount.kind, mount.name)
         if newest is None:
             word = kind_word(mount.kind)
             raise Refused(
                 f"there is no {word} {mount.name} in the cluster: `fairway {word} create {mount.name} FILE` makes it",
                 Kind.NOT_FOUND,
             )
-        self.builder.check(newest)
+        self.draft.check(newest)
         return newest
 
     def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
         word, name = kind_word(prepared.kind), prepared.meta.name
-        newest = newest_of(self.store, self.tenant, prepared.kind, name)
+        newest = newest_of(self.draft.store, self.tenant, prepared.kind, name)
         if newest is not None and newest.app != self.app:
             whose = f"of app {newest.app}" if newest.app else "an operator's"
             raise Refused(
@@ -89,7 +87,7 @@ class AppFiles:
                 Kind.CONFLICT,
             )
         if newest is not None and same_content(newest, prepared) and newest.meta.labels == prepared.meta.labels:
-            self.builder.check(newest)
+            self.draft.check(newest)
             return newest
         self._new_bytes += prepared.size_bytes
         if self._new_bytes > DEPLOY_BYTES_MAX:
@@ -97,21 +95,17 @@ class AppFiles:
                 f"the app's secrets and configs are more than {DEPLOY_BYTES_MAX} bytes of new content at once: make "
                 f"some of them with `fairway {word} create` and say external: true"
             )
-        return _created(self.store, self.builder, prepared, newest, self.new_id(), self.app)
+        return _created(self.draft, prepared, newest, self.app)
 
 
 def plan_create_file(
-    store: Store,
-    prepared: objects.TaskFile,
-    request: control.CreateFileRequest,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
-) -> tuple[control.CreateFileReply, TransactionBuilder]:
+    draft: Draft, prepared: objects.TaskFile, request: control.CreateFileRequest
+) -> control.CreateFileReply:
     """A secret or config, or a new version of one, which the services that use it get by new tasks. Raises Refused."""
-    builder, reply = TransactionBuilder(), control.CreateFileReply()
+    reply = control.CreateFileReply()
     tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
     word = kind_word(kind)
-    newest = newest_of(store, tenant, kind, name)
+    newest = newest_of(draft.store, tenant, kind, name)
     if not request.new_version and newest is not None:
         change = "; a new version of it: `fairway secret rotate`" if kind == objects.FILE_KIND_SECRET else ""
         raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
@@ -119,58 +113,48 @@ def plan_create_file(
         raise Refused(f"there is no {word} {name}; `fairway {word} create` makes it", Kind.NOT_FOUND)
     if newest is not None and newest.app:
         raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
-    if store.table(objects.Tenant).unique("name", tenant) is None:
+    if draft.store.table(objects.Tenant).unique("name", tenant) is None:
         if tenant != DEFAULT_TENANT:
             raise Refused(f"there is no tenant {tenant}", Kind.NOT_FOUND)
-        builder.create(objects.Tenant(meta=objects.Meta(id=new_id(), name=tenant, format=1)))
+        draft.create(objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=tenant, format=1)))
     if newest is not None and not prepared.meta.labels:
         prepared.meta.labels.update(newest.meta.labels)
-    made = _created(store, builder, prepared, newest, new_id(), "")
+    made = _created(draft, prepared, newest, "")
     reply.file.CopyFrom(shown(made))
     if newest is not None and not request.keep_services:
-        reply.services.extend(_move_services(store, builder, made, newest.version, now_unix_ms))
-    return reply, builder
+        reply.services.extend(_move_services(draft, made, newest.version))
+    return reply
 
 
-def _created(
-    store: Store,
-    builder: TransactionBuilder,
-    prepared: objects.TaskFile,
-    newest: objects.TaskFile | None,
-    new_id: str,
-    app: str,
-) -> objects.TaskFile:
-    tenant, table = prepared.meta.tenant, store.table(objects.TaskFile)
+def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str) -> objects.TaskFile:
+    tenant, table = prepared.meta.tenant, draft.store.table(objects.TaskFile)
     if sum(each.meta.tenant == tenant for each in table) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
-    made.meta.id, made.app, made.fingerprint = new_id, app, prepared.fingerprint[:FINGERPRINT_BYTES]
+    made.meta.id, made.app, made.fingerprint = draft.new_id(), app, prepared.fingerprint[:FINGERPRINT_BYTES]
     made.version = newest.version + 1 if newest is not None else 1
-    builder.create(made)
+    draft.create(made)
     return made
 
 
-def _move_services(
-    store: Store, builder: TransactionBuilder, file: objects.TaskFile, before: int, now_unix_ms: int
-) -> list[str]:
+def _move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
     """Services that use a file go on to its new version; their names."""
     reason = f"{kind_word(file.kind)} {file.meta.name}: version {before} -> {file.version}"
     moved = []
     users = [
         service
-        for service in store.table(objects.Service)
+        for service in draft.store.table(objects.Service)
         if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file)
     ]
     for service in users:
-        after = deepcopy(service)
+        after = draft.edit(service)
         for mount in _mounts(after.spec, file):
             mount.file_id, mount.version = file.meta.id, file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
         if new_tasks and is_job(after.spec):
             after.generation += 1
         elif new_tasks:
-            start_rollout(service, after, [reason], now_unix_ms, together=len(users))
-        builder.update(after)
+            start_rollout(service, after, [reason], draft.now_unix_ms, together=len(users))
         if new_tasks:
             moved.append(f"{service.app}/{service.meta.name}")
     return sorted(moved)
@@ -180,30 +164,27 @@ def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.F
     return [mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name)]
 
 
-def plan_remove_file(
-    store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str
-) -> tuple[objects.TaskFile, TransactionBuilder]:
+def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
     """All versions of it. Raises Refused while a service or a task uses one."""
-    builder = TransactionBuilder()
-    versions = versions_of(nameable(store), tenant, kind, name)
+    versions = versions_of(nameable(draft.store), tenant, kind, name)
     word = kind_word(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
     if versions[-1].app:
         raise Refused(_in_file(versions[-1]), Kind.NOT_POSSIBLE)
-    users = sorted({user for file in versions for user in users_of(store, file)})
+    users = sorted({user for file in versions for user in users_of(draft.store, file)})
     if users:
         raise Refused(f"{word} {name} is in use by {', '.join(users)}; deploy without it first", Kind.NOT_POSSIBLE)
     ids = {file.meta.id for file in versions}
-    for task in store.table(objects.Task):
+    for task in draft.store.table(objects.Task):
         if not gone(task) and ids & {mount.file_id for mount in spec_of(task).container.files}:
             raise Refused(
                 f"{word} {name} is in use by task {task.app}/{task.meta.name}, which has not ended yet; try again",
                 Kind.NOT_POSSIBLE,
             )
     for file in versions:
-        builder.delete(file)
-    return shown(versions[-1]), builder
+        draft.delete(file)
+    return shown(versions[-1])
 
 
 def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[control.FileView]:

@@ -7,20 +7,19 @@ from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.claims import is_lost
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.services import Part, called, external_ids, follows_hosts, is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
 
 
-def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[objects.Service, TransactionBuilder]:
+def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects.Service:
     """The service as it will be. Raises Refused."""
-    builder = TransactionBuilder()
     if service.removing:
         raise Refused(
             f"service {service.app}/{service.meta.name} is being removed; deploy its app again to have it back",
@@ -50,7 +49,7 @@ def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[o
         )
     if replicas > REPLICAS_MAX:
         raise Refused(f"{replicas} replicas are too many; the maximum is {REPLICAS_MAX}")
-    after = deepcopy(service)
+    after = draft.edit(service)
     after.spec.replicas = replicas
     if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):
         raise Refused(
@@ -58,28 +57,22 @@ def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[o
             "can belong to one task only",
             Kind.NOT_POSSIBLE,
         )
-    if after != service:
-        builder.update(after)
-    return after, builder
+    return after
 
 
-def plan_remove_service(store: Store, service: objects.Service) -> TransactionBuilder:
+def plan_remove_service(draft: Draft, service: objects.Service) -> None:
     """Nothing where it is being removed already."""
-    builder = TransactionBuilder()
     if not service.removing:
-        builder.update(mark_removing(service))
-    return builder
+        draft.update(mark_removing(service))
 
 
-def plan_remove_app(
-    store: Store, request: control.RemoveAppRequest, now_unix_ms: int
-) -> tuple[list[str], TransactionBuilder]:
+def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str]:
     """Names of the services that are being removed. Volumes keep their data unless that is asked for; then
     they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or NOT_POSSIBLE where
     other apps use its networks or volumes."""
+    store = draft.store
     app = _app_or_its_volumes(store, request)
     key = (app.meta.tenant, app.meta.name)
-    builder = TransactionBuilder()
     check_removable(store, app, store.table(objects.Network).by("app", key))
     if request.volumes:
         check_removable(store, app, store.table(objects.Volume).by("app", key))
@@ -87,14 +80,13 @@ def plan_remove_app(
     for service in sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name):
         names.append(service.meta.name)
         if not service.removing:
-            builder.update(mark_removing(service))
+            draft.update(mark_removing(service))
     if request.volumes:
         for volume in store.table(objects.Volume).by("app", key):
             if not volume.removing and not is_lost(volume):
-                marked = deepcopy(volume)
+                marked = draft.edit(volume)
                 marked.removing = True
-                builder.update(marked)
-    return names, builder
+    return names
 
 
 def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from daemon.node.errors import Kind, Refused
 from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
@@ -17,7 +15,6 @@ from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
 from raft.features import STORAGE_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable
 from spec.app import part_name_problem
 from spec.volumes.storage import full_name, settled, standalone_problems
@@ -25,16 +22,13 @@ from spec.volumes.storage import full_name, settled, standalone_problems
 NO_APP = ""
 
 
-def plan_create_part(
-    store: Store, tenant: str, asked: StandalonePart, now_unix_ms: int, new_id: Callable[[], str]
-) -> tuple[bool, TransactionBuilder]:
+def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
     """Whether it was there before. Raises Refused: INVALID, CONFLICT where an app has one of that name."""
     if problem := part_name_problem(asked.name):
         raise Refused(f"{_word(asked)} {problem}")
     if problems := standalone_problems(asked.storage):
         raise Refused("; ".join(map(str, problems)))
-    builder = TransactionBuilder()
-    for part in _parts(store, asked):
+    for part in _parts(draft.store, asked):
         if part.meta.tenant == tenant and called(part) == asked.name:
             if (
                 isinstance(part, objects.Volume)
@@ -46,19 +40,27 @@ def plan_create_part(
                 advice = f"`fairway volume backup {full_name(part)} --to TARGET --schedule CRON` changes them"
                 raise Refused(f"volume {asked.name} exists with other settings for backups; {advice}", Kind.CONFLICT)
             if part.app == NO_APP:
-                return True, builder
+                return True
             raise Refused(f"app {part.app} has a {_word(asked)} {asked.name} already; use that one", Kind.CONFLICT)
     if not asked.network:
-        return False, _create_volume(Draft(store, now_unix_ms, new_id), tenant, asked)
+        _create_volume(draft, tenant, asked)
+        return False
     meta = objects.Meta(
-        id=new_id(), name=asked.name, tenant=tenant, labels=asked.labels, created_unix_ms=now_unix_ms, format=1
+        id=draft.new_id(),
+        name=asked.name,
+        tenant=tenant,
+        labels=asked.labels,
+        created_unix_ms=draft.now_unix_ms,
+        format=1,
     )
     network = objects.Network(meta=meta, app=NO_APP, shared_name=asked.name, internal=asked.internal)
-    lease, network.ordinal = LeasePool(store).network_ordinal(network.meta.id)
-    return False, builder.create(lease).create(network)
+    lease, network.ordinal = LeasePool(draft.store).network_ordinal(network.meta.id)
+    draft.create(lease)
+    draft.create(network)
+    return False
 
 
-def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> TransactionBuilder:
+def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
     volume = new_volume(draft, tenant, asked.name)
     volume.meta.labels.update(asked.labels)
     if asked.HasField("storage"):
@@ -68,7 +70,8 @@ def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> Transact
         volume.backup.CopyFrom(asked.backup)
     if asked.node:
         bind(draft, volume, find_node(draft.store, asked.node))
-    return draft.builder().needs(STORAGE_LEVEL) if asked.HasField("storage") else draft.builder()
+    if asked.HasField("storage"):
+        draft.needs(STORAGE_LEVEL)
 
 
 def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
@@ -82,27 +85,25 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
     return draft.create(objects.Volume(meta=meta, app=NO_APP, shared_name=name))
 
 
-def plan_remove_part(store: Store, asked: StandalonePart) -> TransactionBuilder:
+def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     """A volume goes with its data. Raises Refused: NOT_FOUND, NOT_POSSIBLE while a service uses it."""
-    parts = _parts(nameable(store), asked)
+    parts = _parts(nameable(draft.store), asked)
     part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
     if part is None:
         owner = next((each.app for each in parts if asked.name in (called(each), f"{each.app}/{each.meta.name}")), "")
         hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
         raise Refused(f"there is no {_word(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)
-    if user := external_ids(store).get(part.meta.id):
+    if user := external_ids(draft.store).get(part.meta.id):
         raise Refused(f"{_word(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE)
-    builder = TransactionBuilder()
     if isinstance(part, objects.Volume):
         if is_lost(part):
             raise Refused(f"volume {asked.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
-        removing = objects.Volume()
-        removing.CopyFrom(part)
+        removing = draft.edit(part)
         removing.removing = True
-        return builder.update(removing)
-    for lease in leases_held_by(store, part.meta.id):
-        builder.delete(lease)
-    return builder.delete(part)
+        return
+    for lease in leases_held_by(draft.store, part.meta.id):
+        draft.delete(lease)
+    draft.delete(part)
 
 
 def _parts(store: Store, asked: StandalonePart) -> list[Part]:

@@ -16,20 +16,17 @@ from daemon.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 from spec.volumes.storage import Can, full_name
 
 
-def plan_import(
-    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str = DEFAULT_TENANT
-) -> tuple[objects.Volume, TransactionBuilder]:
+def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT) -> objects.Volume:
     """The volume as it will be, bound to its host; made where the app has none of this name yet.
 
     Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
-    builder, draft = TransactionBuilder(), Draft(store, now_unix_ms, new_id)
-    before, volume = volume_to_fill(store, target, now_unix_ms, new_id, tenant)
+    store = draft.store
+    before, volume = volume_to_fill(store, target, draft.now_unix_ms, draft.new_id, tenant)
     name = f"volume {target.app}/{target.volume}"
     require(draft, volume, Can.FILES, "be imported into")
     check_found(volume)
@@ -41,19 +38,18 @@ def plan_import(
     if not volume.node_id:
         bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
     if before is None:
-        builder.create(volume)
+        draft.create(volume)
     elif volume != before:
-        builder.update(volume)
-    return volume, builder
+        draft.update(volume)
+    return volume
 
 
-def plan_imported(store: Store, volume_id: str) -> TransactionBuilder:
+def plan_imported(draft: Draft, volume_id: str) -> None:
     """A volume that has waited for a restore has its data now."""
-    draft, volume = Draft(store, 0, str), store.get(objects.Volume, volume_id)
+    volume = draft.store.get(objects.Volume, volume_id)
     if volume is not None and (volume.backup_status.awaited or volume.backup_status.loading):
         status = draft.edit(volume).backup_status
         status.awaited = status.loading = False
-    return draft.builder()
 
 
 def volume_to_fill(

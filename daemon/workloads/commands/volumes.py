@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from daemon.leader.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.leader.orchestration.placement.volumes import VolumePlacement, why_busy
@@ -25,7 +25,6 @@ from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
 from raft.features import DATA_LEVEL, STORAGE_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
 from spec.volumes.storage import (
     IMAGE,
@@ -43,11 +42,9 @@ from spec.volumes.storage import (
 from spec.words import bytes_text, duration_text
 
 
-def plan_change(
-    store: Store, request: ChangeVolumeRequest, now_unix_ms: int, new_id: Callable[[], str]
-) -> tuple[TransactionBuilder, str]:
+def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     """Also the id of the volume that will show the result. Raises Refused."""
-    draft = Draft(store, now_unix_ms, new_id)
+    store = draft.store
     stored = find_volume(store, request.volume, exact=request.remove)
     volume = draft.edit(stored)
     if volume.removing and not request.remove:
@@ -89,7 +86,8 @@ def plan_change(
             volume = adopt(draft, volume, find_node(store, request.adopt))
         case _:
             raise Refused("the request names no change")
-    return draft.builder().needs(level), volume.meta.id
+    draft.needs(level)
+    return volume.meta.id
 
 
 def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:

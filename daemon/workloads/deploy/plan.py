@@ -7,7 +7,7 @@ are marked as being removed; the orchestrator stops their tasks and deletes them
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 
@@ -18,7 +18,6 @@ from daemon.state.data_changes import data_warnings, renamed_app, renamed_volume
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
 from daemon.state.images import app_scopes, find_image
-from daemon.state.leases import LeasePool
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.quota import check_volumes
 from daemon.state.routes import check_routes
@@ -54,7 +53,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.exports import uses_regions
 from spec.http.files import all_files
@@ -77,21 +75,20 @@ Change = control.ServiceChange
 
 
 def plan_deploy(
-    store: Store,
+    draft: Draft,
     app: control.AppSpec,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
     files: Sequence[objects.TaskFile] = (),
     origin: objects.Origin | None = None,
     checked: bool = False,
     images_to_build: Collection[str] | None = None,
-) -> tuple[control.PlanAppReply, TransactionBuilder, objects.App]:
+) -> tuple[control.PlanAppReply, objects.App]:
     """What the deploy changes, its transaction and the app as it will be. `files`: the secrets and configs that the
     app defines, as they may be stored. `origin`: where the app's own files come from, where that is known.
     `checked`: it has passed `check_app`. `images_to_build`: given for a plan; see `note_images`.
 
     Raises Refused: INVALID for what the spec says, CONFLICT for a port that another app publishes, EXHAUSTED
     where an address pool or the tenant's quota is, NOT_POSSIBLE while the app's volumes are being removed."""
+    store = draft.store
     asked, of_networks = settle_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
     written, app = app, settle_port_choices(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
@@ -107,7 +104,7 @@ def plan_deploy(
     _check_ipv6(store, app)
     check_hooks(store, app)
     check_origins(store, app, images_to_build)
-    deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
+    deploy = _Deploy(draft, app, files, origin)
     check_zones(store, deploy.tenant, deploy.app)
     deploy.tenant_and_app()
     deploy.networks()
@@ -121,7 +118,7 @@ def plan_deploy(
     note_images(store, app, images_to_build, deploy.reply)
     deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])
     deploy.reply.warnings.extend([*quota_warnings(store, app), *policy_warnings(app)])
-    return deploy.reply, deploy.builder, deploy.stored_app
+    return deploy.reply, deploy.stored_app
 
 
 def _check_ipv6(store: Store, app: control.AppSpec) -> None:
@@ -137,22 +134,20 @@ def _check_ipv6(store: Store, app: control.AppSpec) -> None:
 
 @dataclass
 class _Deploy:
-    store: Store
+    draft: Draft
     app: control.AppSpec
-    now_unix_ms: int
-    new_id: Callable[[], str]
     files: Sequence[objects.TaskFile] = ()
     origin: objects.Origin | None = None
     other_project: bool = False
-    builder: TransactionBuilder = field(default_factory=TransactionBuilder)
     reply: control.PlanAppReply = field(default_factory=control.PlanAppReply)
     stored_app: objects.App = field(default_factory=objects.App)
 
     def __post_init__(self) -> None:
+        self.store = self.draft.store
         self.tenant = self.app.tenant or DEFAULT_TENANT
         self.key = (self.tenant, self.app.name)
         self._replaced: set[str] = set()  # names of services whose tasks are
-        self.leases = LeasePool(self.store)
+        self.leases = self.draft.leases
         self.ports = PortLeases(self.store, self.leases)
         self.nodes = self.store.table(objects.Node).by_id()
         self._find_image = cache(partial(find_image, self.store, app_scopes(self.store, *self.key)))
@@ -186,30 +181,30 @@ class _Deploy:
         if any(all_files(spec) for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
-            settled = AppFiles(self.store, self.tenant, self.app.name, self.files, self.builder, self.new_id)
+            settled = AppFiles(self.draft, self.tenant, self.app.name, self.files)
             for name in sorted(self.app.services):
                 settled.settle(self.app.services[name])
 
     def meta(self, name: str, labels: Mapping[str, str] | None = None) -> objects.Meta:
-        return objects.Meta(id=self.new_id(), name=name, tenant=self.tenant, labels=labels or {}, format=1)
+        return objects.Meta(id=self.draft.new_id(), name=name, tenant=self.tenant, labels=labels or {}, format=1)
 
     def tenant_and_app(self) -> None:
         if self.store.table(objects.Tenant).unique("name", self.tenant) is None:
             tenant = objects.Tenant(meta=self.meta(self.tenant))
-            self.builder.create(tenant)
+            self.draft.create(tenant)
         before = self.store.table(objects.App).unique("name", self.key)
         if before is None:
             self.stored_app.meta.CopyFrom(self.meta(self.app.name))
             self.stored_app.generation = 1
             if self.origin is not None:
                 self.stored_app.origin.CopyFrom(self.origin)
-            self.builder.create(self.stored_app)
+            self.draft.create(self.stored_app)
         else:
             self.stored_app.CopyFrom(before)
             self.stored_app.generation += 1
             if self.origin is not None:
                 self._settle_origin(self.origin)
-            self.builder.update(self.stored_app)
+            self.draft.update(self.stored_app)
 
     def _settle_origin(self, given: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
@@ -242,7 +237,8 @@ class _Deploy:
                 network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
                 network.closed, network.shared_name = spec.closed, spec.shared_name
                 lease, network.ordinal = self.leases.network_ordinal(network.meta.id)
-                self.builder.create(lease).create(network)
+                self.draft.create(lease)
+                self.draft.create(network)
                 self.reply.networks_created.append(name)
                 continue
             network = objects.Network()
@@ -251,7 +247,7 @@ class _Deploy:
             network.closed, network.shared_name = spec.closed, spec.shared_name
             _set_labels(network.meta, spec.labels)
             if network != before:
-                self.builder.update(network)
+                self.draft.update(network)
         if leaving := known.keys() - used:
             elsewhere = external_ids(self.store)
             self.reply.networks_removed.extend(name for name in sorted(leaving) if known[name].meta.id not in elsewhere)
@@ -259,18 +255,18 @@ class _Deploy:
     def volumes(self) -> None:
         if not self.app.volumes:
             return
-        table, draft = self.store.table(objects.Volume), Draft(self.store, self.now_unix_ms, self.new_id)
+        table, draft = self.store.table(objects.Volume), self.draft
         for name in sorted(self.app.volumes):
             spec = self.app.volumes[name]
             if spec.HasField("storage"):
-                self.builder.needs(STORAGE_LEVEL)
+                self.draft.needs(STORAGE_LEVEL)
             if spec.external:
                 continue
             check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
             check_policy(self.store, self.tenant, name, spec)
             before = table.unique("name", (*self.key, name))
             if before is None:
-                self.builder.create(
+                self.draft.create(
                     objects.Volume(
                         meta=self.meta(name, spec.labels),
                         app=self.app.name,
@@ -296,7 +292,6 @@ class _Deploy:
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
             change_policy(draft, before, self.app, self.reply)
-        self.builder.extend(draft.builder())
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 
     def _change_storage(self, draft: Draft, named: objects.Volume) -> None:
@@ -310,21 +305,21 @@ class _Deploy:
 
     def services(self) -> None:
         newer = any(says_compose(spec) for spec in self.app.services.values())
-        self.builder.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
+        self.draft.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
         if any(says_storage(spec) for spec in self.app.services.values()):
-            self.builder.needs(STORAGE_LEVEL)
+            self.draft.needs(STORAGE_LEVEL)
         if any(spec.HasField("alerts") for spec in self.app.services.values()):
-            self.builder.needs(MONITORING_LEVEL)
+            self.draft.needs(MONITORING_LEVEL)
         if any(
             spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in self.app.services.values()
         ):
-            self.builder.needs(SITES_LEVEL)
+            self.draft.needs(SITES_LEVEL)
         if any(map(has_hostname_template, self.app.services.values())):
-            self.builder.needs(DATA_LEVEL)
+            self.draft.needs(DATA_LEVEL)
         if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
-            self.builder.needs(MONITORING_LEVEL)
+            self.draft.needs(MONITORING_LEVEL)
         if any(map(uses_regions, self.app.services.values())):
-            self.builder.needs(SITES_LEVEL)
+            self.draft.needs(SITES_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file
@@ -340,11 +335,11 @@ class _Deploy:
             if not service.removing:
                 marked = mark_removing(service)
                 marked.deployed = self.stored_app.generation
-                self.builder.update(marked)
+                self.draft.update(marked)
                 self.reply.changes.add(
                     action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
                 )
-        self.ports.settle(self.builder, leaving)
+        self.ports.settle(self.draft, leaving)
         check_listeners(self.store, self.app, {service.meta.id for service in known.values()})
 
     def _create(self, name: str) -> None:
@@ -352,9 +347,9 @@ class _Deploy:
         service = objects.Service(meta=self.meta(name, self._labels(name)), app=self.app.name, spec=spec, generation=1)
         service.deployed = self.stored_app.generation
         service.image_digest = self._digest(spec, None)
-        settle_vip(self.store, self.leases, self.builder, service)
+        settle_vip(self.store, self.leases, self.draft, service)
         self.ports.want(service)
-        self.builder.create(service)
+        self.draft.create(service)
         self.reply.changes.add(action=Change.CREATE, service=name, replicas_after=self._count(spec))
 
     def _update(self, before: objects.Service, spec: objects.ServiceSpec) -> None:
@@ -388,9 +383,9 @@ class _Deploy:
                 after.ClearField("rollout")
                 after.ClearField("traffic")
             else:
-                start_rollout(before, after, reasons, self.now_unix_ms, together=len(self.app.services))
+                start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
             replaced = min(self._count(before.spec), self._count(spec))
-        settle_vip(self.store, self.leases, self.builder, after)
+        settle_vip(self.store, self.leases, self.draft, after)
         self.ports.want(after)
         change = self.reply.changes.add(
             service=name,
@@ -409,7 +404,7 @@ class _Deploy:
             change.action = Change.SCALE
         if reasons or after != before:
             after.deployed = self.stored_app.generation
-            self.builder.update(after)
+            self.draft.update(after)
 
     def _count(self, spec: objects.ServiceSpec) -> int:
         """How many tasks the service has, with the hosts as they are."""

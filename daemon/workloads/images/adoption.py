@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from copy import deepcopy
 
+from daemon.state.draft import Draft
 from daemon.state.images import SHARED, ImageScope, find_image, image_named, image_names, image_of_digest, images_in_use
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from raft.features import ACCESS_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 from runtime.images.names import with_digest
 
 
-def adopt_images(store: Store, tenant: str, builder: TransactionBuilder, new_id: Callable[[], str]) -> None:
+def adopt_images(draft: Draft, tenant: str) -> None:
     """Copies the images that its services name, and those that they, their revisions and their tasks are made of.
     `store` is from before the change. Registry logins are not copied: they open more than the tenant has used."""
+    store = draft.store
     store, scope = whole(store), ImageScope(tenant)
     copies: dict[str, objects.Image] = {}
     for service in store.table(objects.Service):
@@ -33,5 +32,6 @@ def adopt_images(store: Store, tenant: str, builder: TransactionBuilder, new_id:
     for name, image in copies.items():
         if image_named(store, scope, name) is None:
             copy = deepcopy(image)
-            copy.meta.CopyFrom(objects.Meta(id=new_id(), name=name, tenant=tenant, format=1))
-            builder.create(copy).needs(ACCESS_LEVEL)
+            copy.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=name, tenant=tenant, format=1))
+            draft.create(copy)
+            draft.needs(ACCESS_LEVEL)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.images import (
     SHARED,
     ImageScope,
@@ -26,7 +27,6 @@ from proto.formats import shipped_files
 from proto.formats.shipped_files import is_project_files
 from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import nameable, whole
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
@@ -34,8 +34,6 @@ from runtime.model import LoadedImage
 
 NAMES_MAX = 2_000  # of one tenant, for limited callers: every host is told of every image
 DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
-
-NewId = Callable[[], str]
 
 
 @dataclass(frozen=True)
@@ -48,17 +46,11 @@ class Arrived:
 
 
 def plan_arrival(
-    store: Store,
-    importer: Importer,
-    arrived: Iterable[Arrived],
-    node_id: str,
-    new_id: NewId,
-    *,
-    replace_apps: bool = True,
-) -> tuple[TransactionBuilder, list[objects.Image]]:
+    draft: Draft, importer: Importer, arrived: Iterable[Arrived], node_id: str, *, replace_apps: bool = True
+) -> list[objects.Image]:
     """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
     the whole tenant takes the place of those that apps have of this name. Raises Refused."""
-    naming = _Naming(store, importer, new_id, replace_apps)
+    naming = _Naming(draft, importer, replace_apps)
     stored = []
     for each in {each.image.name: each for each in arrived}.values():
         image = each.image
@@ -74,28 +66,26 @@ def plan_arrival(
             pulled_unix_ms=each.pulled_unix_ms,
         )
         stored.append(naming.give(image.name, content))
-    return naming.finish(), stored
+    naming.finish()
+    return stored
 
 
-def plan_name(
-    store: Store, importer: Importer, image: objects.Image, name: str, new_id: NewId
-) -> tuple[TransactionBuilder, objects.Image]:
+def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str) -> objects.Image:
     """A further name for an image. Raises Refused."""
-    naming = _Naming(store, importer, new_id, replace_apps=True)
+    naming = _Naming(draft, importer, replace_apps=True)
     named = naming.give(name, image)
-    return naming.finish(), named
+    naming.finish()
+    return named
 
 
 class _Naming:
     """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, one of its
     revisions or a task is made of it."""
 
-    def __init__(self, store: Store, importer: Importer, new_id: NewId, replace_apps: bool) -> None:
-        self._store = store
+    def __init__(self, draft: Draft, importer: Importer, replace_apps: bool) -> None:
+        self._draft, self._store = draft, draft.store
         self._importer = importer
-        self._new_id = new_id
         self._replace_apps = replace_apps
-        self._builder = TransactionBuilder()
         self._given: set[tuple[ImageScope, str]] = set()  # with the manifest digest
         self._displaced: dict[str, objects.Image] = {}  # by id
         self._created = 0
@@ -104,7 +94,7 @@ class _Naming:
         importer, scopes = self._importer, self._importer.scopes
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
-            self._builder.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
+            self._draft.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
             if importer.limited and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
                 scopes = (ImageScope(importer.tenant),)
         else:
@@ -114,7 +104,7 @@ class _Naming:
         named = [self._put(scope, name, content) for scope in scopes]
         return named[0]
 
-    def finish(self) -> TransactionBuilder:
+    def finish(self) -> None:
         in_use = images_in_use(self._store) if self._displaced else set()
         for image in self._displaced.values():
             key = scope_of(image), image.manifest_digest
@@ -127,7 +117,6 @@ class _Naming:
                 raise Refused(
                     f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
                 )
-        return self._builder
 
     def _put(self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True) -> objects.Image:
         known = image_named(self._store, scope, name)
@@ -136,10 +125,10 @@ class _Naming:
         self._given.add((scope, content.manifest_digest))
         if scope != SHARED:
             after.origin = origin_of(content)
-            self._builder.needs(ACCESS_LEVEL)
+            self._draft.needs(ACCESS_LEVEL)
         if known is None:
-            after.meta.CopyFrom(objects.Meta(id=self._new_id(), name=name, tenant=scope.tenant, format=1))
-            self._builder.create(after)
+            after.meta.CopyFrom(objects.Meta(id=self._draft.new_id(), name=name, tenant=scope.tenant, format=1))
+            self._draft.create(after)
             self._created += 1
             return after
         after.meta.CopyFrom(known.meta)
@@ -149,13 +138,13 @@ class _Naming:
         elif displace:
             self._displaced[known.meta.id] = known
         if after != known:
-            self._builder.update(after)
+            self._draft.update(after)
         return after
 
     def _remove_from_apps(self, name: str) -> None:
         for image in self._store.table(objects.Image):
             if image.app and (image.meta.tenant, image.meta.name) == (self._importer.tenant, name) and "@" not in name:
-                self._builder.delete(image)
+                self._draft.delete(image)
                 self._displaced[image.meta.id] = image
 
 
@@ -229,25 +218,22 @@ def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
     return image
 
 
-def plan_tag(
-    store: Store, importer: Importer, request: control.TagImageRequest, new_id: NewId
-) -> tuple[TransactionBuilder, objects.Image]:
+def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest) -> objects.Image:
     """Raises Refused."""
-    image = one_matching(nameable(store).table(objects.Image), request.image)
+    image = one_matching(nameable(draft.store).table(objects.Image), request.image)
     try:
         name = normalise_reference(request.name)
     except InvalidRequest as error:
         raise Refused(str(error)) from error
     if "@" in name:
         raise Refused(f"{request.name!r} is no tag: a digest cannot be used as a tag")
-    return plan_name(store, importer, image, name, new_id)
+    return plan_name(draft, importer, image, name)
 
 
-def plan_removal(
-    store: Store, importer: Importer, request: control.RemoveImageRequest
-) -> tuple[TransactionBuilder, list[str]]:
+def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
     """Raises Refused."""
-    builder, found = TransactionBuilder(), matching(nameable(store).table(objects.Image), request.image)
+    store = draft.store
+    found = matching(nameable(store).table(objects.Image), request.image)
     removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
     going = {image.meta.id for image in removed}
     for image in removed:
@@ -256,31 +242,29 @@ def plan_removal(
             raise Refused(
                 f"image {image.meta.name} is used by {users}; remove these first, or use --force", Kind.NOT_POSSIBLE
             )
-        builder.delete(image)
-    return builder, list(dict.fromkeys(image.meta.name for image in removed))
+        draft.delete(image)
+    return list(dict.fromkeys(image.meta.name for image in removed))
 
 
 def _is_own(importer: Importer, image: objects.Image) -> bool:
     return not importer.scopes[0].app or scope_of(image) in importer.scopes
 
 
-def plan_prune(
-    store: Store, importer: Importer, request: control.PruneImagesRequest, now_unix_ms: int
-) -> tuple[TransactionBuilder, control.PruneImagesReply]:
+def plan_prune(draft: Draft, importer: Importer, request: control.PruneImagesRequest) -> control.PruneImagesReply:
     """Removes what nothing needs and came a while ago."""
-    builder, reply = TransactionBuilder(), control.PruneImagesReply()
+    reply = control.PruneImagesReply()
     sizes: dict[str, int] = {}
-    for image in sorted(unneeded(store), key=lambda image: image.meta.name):
+    for image in sorted(unneeded(draft.store), key=lambda image: image.meta.name):
         if is_project_files(image.meta.name):
             continue  # a deploy may be about to use them; they go by themselves
         if not _is_own(importer, image):
             continue
         came_unix_ms = max(image.meta.created_unix_ms, image.pulled_unix_ms)
-        if now_unix_ms - came_unix_ms < request.unused_ms:
+        if draft.now_unix_ms - came_unix_ms < request.unused_ms:
             continue
         reply.removed.append(image.meta.name)
         sizes[image.manifest_digest] = image.size_bytes
         if not request.plan_only:
-            builder.delete(image)
+            draft.delete(image)
     reply.size_bytes = sum(sizes.values())
-    return builder, reply
+    return reply

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.leader.writer import Plan
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.registry_sealing import opened_password
 from daemon.node.runtime_failures import refused
+from daemon.state.draft import Draft, Plan
 from daemon.state.images import SHARED, Importer, Scopes, find_image, name_on_hosts, scope_of
 from daemon.workloads.images import registries
 from daemon.workloads.images.allowed_registries import allows, check_origin, origin_of, repository_of
@@ -28,8 +28,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.process import clock
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from runtime.errors import InvalidRequest, RuntimeFailure
 from runtime.images.manifests import Blob, host_architecture
 from runtime.images.names import normalise_reference
@@ -51,7 +49,7 @@ R = TypeVar("R")
 class Writes(Protocol):
     """How a pull gets into the store: through a call, or as the leader's own work."""
 
-    async def commit(self, plan: Plan[R]) -> tuple[R, int]: ...
+    async def commit(self, plan: Plan[R]) -> R: ...
     async def dry_run(self, plan: Plan[R]) -> R: ...
 
 
@@ -178,27 +176,25 @@ class ImagePulls:
             on_hosts = replace(resolved, name=name_on_hosts(pull.importer.scopes[0], pull.name, manifest.digest))
             proof = await self._proof(pull.importer)
             pulled = await puller.fetch(self._images, on_hosts, note, unpack=alone, proof=proof)
-            images, _ = await pull.writes.commit(self._arrival(pull, replace(pulled.image, name=pull.name), resolved))
+            images = await pull.writes.commit(self._arrival(pull, replace(pulled.image, name=pull.name), resolved))
         return images[0]
 
     def _arrival(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
         arrived, node_id = [Arrived(image, resolved.digest, clock.unix_ms())], self._context.identity.node_id
-        return lambda store, _now, new_id: plan_arrival(
-            store, pull.importer, arrived, node_id, new_id, replace_apps=pull.refresh
-        )
+        return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
     async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:
         """The image is up to date, but an app's own one of this name may not be."""
         if pull.parts.by_digest:
             return known
 
-        def plan(store: Store, _now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, objects.Image]:
-            current = store.get(objects.Image, known.meta.id)
+        def plan(draft: Draft) -> objects.Image:
+            current = draft.store.get(objects.Image, known.meta.id)
             if current is None:
                 raise Refused(f"image {pull.name} was removed meanwhile; try again", Kind.CONFLICT)
-            return plan_name(store, pull.importer, current, pull.name, new_id)
+            return plan_name(draft, pull.importer, current, pull.name)
 
-        return (await pull.writes.commit(plan))[0]
+        return await pull.writes.commit(plan)
 
     async def _proof(self, importer: Importer) -> Proof | None:
         """Only an admin's pull into the shared images may use whatever layers this host has."""

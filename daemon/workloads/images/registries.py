@@ -6,13 +6,13 @@ from collections.abc import Callable
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.images import tenant_scope
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import ACCESS_LEVEL, DATA_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from runtime.registry.address import Endpoint, ImageName, Source
 from spec.registries import admin_settings, check_update, parse_mirror, registry_name
 
@@ -83,39 +83,36 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     return after
 
 
-def plan_update(
-    store: Store, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes, new_id: Callable[[], str]
-) -> tuple[TransactionBuilder, objects.Registry]:
+def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
     """Raises Refused. One that says nothing any more is forgotten."""
-    known = find_registry(store, tenant, checked_name(request.registry))
+    known = find_registry(draft.store, tenant, checked_name(request.registry))
     after = updated(known, request, sealed)
-    after.meta.tenant = tenant_scope(store, tenant).tenant
-    builder = TransactionBuilder()
+    after.meta.tenant = tenant_scope(draft.store, tenant).tenant
     says_nothing = not (after.user or any(admin_settings(after)))
     if after.credential_helper:
-        builder.needs(DATA_LEVEL)  # an older leader would pull without it
+        draft.needs(DATA_LEVEL)  # an older leader would pull without it
     if after.meta.tenant or after.allow_internal:
-        builder.needs(ACCESS_LEVEL)
+        draft.needs(ACCESS_LEVEL)
     if known is None and says_nothing:
-        return builder, after
+        return after
     if known is None:
-        if sum(each.meta.tenant == after.meta.tenant for each in store.table(objects.Registry)) >= REGISTRIES_MAX:
+        if sum(each.meta.tenant == after.meta.tenant for each in draft.store.table(objects.Registry)) >= REGISTRIES_MAX:
             raise Refused(f"there are {REGISTRIES_MAX} registries already", Kind.EXHAUSTED)
-        after.meta.id = new_id()
-        builder.create(after)
+        after.meta.id = draft.new_id()
+        draft.create(after)
     elif says_nothing:
-        builder.delete(known)
+        draft.delete(known)
     elif after != known:
-        builder.update(after)
-    return builder, without_secrets(after)
+        draft.update(after)
+    return without_secrets(after)
 
 
-def plan_removal(store: Store, tenant: str, text: str) -> tuple[TransactionBuilder, None]:
+def plan_removal(draft: Draft, tenant: str, text: str) -> None:
     """Raises Refused."""
-    known = find_registry(store, tenant, checked_name(text))
+    known = find_registry(draft.store, tenant, checked_name(text))
     if known is None:
         raise Refused(f"there are no settings for registry {text}; `fairway registry ls` lists them", Kind.NOT_FOUND)
-    return TransactionBuilder().delete(known), None
+    draft.delete(known)
 
 
 def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:

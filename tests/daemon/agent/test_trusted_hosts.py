@@ -19,6 +19,7 @@ from daemon.leader.reports.plan import plan_reports
 from daemon.node.host import view as host_view
 from daemon.node.host.saved_view import SavedView
 from daemon.server.fairwayd import keep_private
+from daemon.state.draft import Draft
 from daemon.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
@@ -28,11 +29,16 @@ from proto.rules.container_rules import annotation_problem
 from storage.mount_plan import VolumeNeed
 from storage.volumes import LocalVolumes
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 
 def reported(model: ClusterModel, name: str, address: str) -> str:
     """What the cluster takes for the host's address after its report."""
-    model.apply(plan_reports(model.store, [(f"node-{name}", HostReport(address=address))], model.now_unix_ms))
+    model.apply(
+        transaction_of(
+            plan_reports, Draft(model.store, model.now_unix_ms, str), [(f"node-{name}", HostReport(address=address))]
+        )
+    )
     node = model.store.get(objects.Node, f"node-{name}")
     assert node is not None
     return node.address

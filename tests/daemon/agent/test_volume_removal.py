@@ -12,12 +12,14 @@ from daemon.agent.volumes.removal import VolumeAgent
 from daemon.leader.reports.plan import plan_reports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostReport, HostState
 from storage.volumes import LocalVolumes
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 
 def with_app() -> tuple[ClusterModel, objects.Volume]:
@@ -63,7 +65,7 @@ def test_a_host_that_is_down_does_it_when_it_is_back() -> None:
 def test_a_host_is_believed_only_about_volumes_of_its_own_that_are_to_go() -> None:
     model, volume = with_app()
     report = HostReport(volumes_discarded=[volume.meta.id])
-    assert not len(plan_reports(model.store, [(volume.node_id, report)], model.now_unix_ms))
+    assert not len(transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(volume.node_id, report)]))
     remove(model)
     while not any(each.discard for each in model.store.table(objects.Volume)):
         model.plan()
@@ -71,8 +73,10 @@ def test_a_host_is_believed_only_about_volumes_of_its_own_that_are_to_go() -> No
             break
         model.host_step()
     other = next(node.meta.id for node in model.store.table(objects.Node) if node.meta.id != volume.node_id)
-    assert not len(plan_reports(model.store, [(other, report)], model.now_unix_ms))
-    assert len(plan_reports(model.store, [(volume.node_id, report)], model.now_unix_ms)) == 1
+    assert not len(transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(other, report)]))
+    assert (
+        len(transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(volume.node_id, report)])) == 1
+    )
 
 
 def test_a_host_deletes_what_the_cluster_says_and_leaves_what_only_vanishes(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
+from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoints
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
@@ -19,6 +20,7 @@ from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 from tests.daemon.leader.orchestration.services.replicas import running
+from tests.daemon.plans import run_plan, transaction_of
 from tests.daemon.rollouts import PAUSE, ROLLBACK, Rollout, rollout, updated
 
 LIMITS = Limits(down_s=3.0, restart_s=10.0, return_s=60.0)
@@ -46,17 +48,19 @@ class PowerCut:
         self.up.add(host)
         if judged:
             self.judge()
-        merge = StatusMerge(self.model.store, self.model.now_unix_ms)
+        merge = StatusMerge(Draft(self.model.store, self.model.now_unix_ms, str))
         status = objects.TaskStatus(state=objects.TASK_STATE_FAILED, exit_code=255, end_unseen=True)
         for task in self.model.store.table(objects.Task).by("node", f"node-{host}"):
             if not ended(task):
                 merge.add(f"node-{host}", [TaskReport(task_id=task.meta.id, status=status)])
-        self.model.apply(merge.builder())
+        self.model.apply(merge.draft.builder())
 
     def judge(self, first: bool = True) -> None:
         now_s = self.seconds
         signs = self.model.heard({f"node-{host}": now_s for host in self.up}, now_s, first)
-        builder = plan_liveness(self.model.store, signs, LIMITS, now_s, self.model.now_unix_ms)
+        builder = transaction_of(
+            plan_liveness, Draft(self.model.store, self.model.now_unix_ms, str), signs, LIMITS, now_s
+        )
         if len(builder):
             self.model.apply(builder)
 
@@ -121,10 +125,12 @@ def test_the_wait_has_an_end_and_a_late_host_gets_its_share_again() -> None:
     assert "came back late" in cut.findings()[0]
     round_ = Round()
     for _ in range(AFTER_MS * 3 // 500):
-        look = plan_rebalancing(model.store, model.now_unix_ms, model.new_id, round_, lambda: False)
+        look, builder = run_plan(
+            plan_rebalancing, Draft(model.store, model.now_unix_ms, model.new_id), round_, lambda: False
+        )
         round_ = look.round
-        if len(look.builder):
-            model.apply(look.builder)
+        if len(builder):
+            model.apply(builder)
         cut.run(cut.seconds + 0.5)
         assert len(model.serving("web")) >= 9
     assert Counter(model.hosts("web")) == {"host-1": 3, "host-2": 3, "host-3": 3}

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from daemon.leader.reports.volumes import merge_report
 from daemon.state.claims import grant
+from daemon.state.draft import Draft
 from daemon.workloads.commands.volumes import plan_change
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import ChangeVolumeRequest, VolumeReport
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 
 def test_hosts_count_as_detached_once_a_later_one_is_active_or_an_operator_says_so() -> None:
@@ -30,7 +32,7 @@ def test_hosts_count_as_detached_once_a_later_one_is_active_or_an_operator_says_
     model.apply(TransactionBuilder().create(volume))
     for force, detached in ((False, []), (True, ["b"])):
         request = ChangeVolumeRequest(volume="data", move="a", force=force)
-        model.apply(plan_change(model.store, request, 0, model.new_id)[0])
+        model.apply(transaction_of(plan_change, Draft(model.store, 0, model.new_id), request))
         assert model.store.get(objects.Volume, volume.meta.id).claim.csi_detached_ids == detached
     after = model.store.get(objects.Volume, volume.meta.id)
     assert (after.problem, after.claim.number) == ("", volume.claim.number + 1)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from daemon.leader.reports.plan import plan_reports
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 
 @pytest.mark.parametrize(
@@ -23,8 +25,10 @@ def test_tasks_leave_a_lost_host_with_volumes_that_can_be_made_again(unchanged: 
     volumes = {volume.meta.name: volume for volume in model.store.table(objects.Volume)}
     node_id = volumes["html"].node_id
     report = HostReport(volumes_unchanged=[volumes[name].meta.id for name in unchanged], volumes_unchanged_known=True)
-    model.apply(plan_reports(model.store, [(node_id, report)], model.now_unix_ms))
-    assert not len(plan_reports(model.store, [(node_id, report)], model.now_unix_ms)), "it has been noted"
+    model.apply(transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(node_id, report)]))
+    assert not len(transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(node_id, report)])), (
+        "it has been noted"
+    )
     model.change_node(lost, state=objects.NODE_STATE_DOWN)
     model.settle()
     assert bool(model.serving("web")) is moves

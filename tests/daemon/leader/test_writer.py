@@ -11,6 +11,7 @@ import trio.testing
 
 from daemon.leader.writer import NO_LEADER, UNKNOWN, Writer
 from daemon.node.errors import Kind, NotLeading, Refused
+from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
@@ -42,7 +43,7 @@ def commit(*answers: NotServed | TransactionResult) -> Answers:
     ids = iter("abcdef")
     writer = Writer(cast(Member, member), lambda: 1, lambda: next(ids))
     tenant = objects.Tenant(meta=objects.Meta(id="t", name="t"))
-    trio.run(writer.commit, lambda _store, _now, _id: (TransactionBuilder().create(tenant), None), "test")
+    trio.run(writer.commit, lambda draft: draft.create(tenant), "test")
     return member
 
 
@@ -123,33 +124,26 @@ class Answer:
         pass
 
 
-Planned = tuple[TransactionBuilder, str]
-
-
-def tenant(identifier: str, name: str) -> Callable[[Store, int, Callable[[], str]], Planned]:
+def tenant(identifier: str, name: str) -> Plan[str]:
     """Creates a tenant, or refuses where its name is taken."""
 
-    def plan(store: Store, _now: int, _id: Callable[[], str]) -> Planned:
-        if store.table(objects.Tenant).unique("name", name) is not None:
+    def plan(draft: Draft) -> str:
+        if draft.store.table(objects.Tenant).unique("name", name) is not None:
             raise Refused(f"{name} is taken", Kind.CONFLICT)
-        return TransactionBuilder().create(objects.Tenant(meta=objects.Meta(id=identifier, name=name))), identifier
+        return draft.create(objects.Tenant(meta=objects.Meta(id=identifier, name=name))).meta.id
 
     return plan
 
 
-def counted(store: Store, _now: int, _id: Callable[[], str]) -> Planned:
+def counted(draft: Draft) -> str:
     """Adds one letter to the name of the tenant that all of them change."""
-    before = store.get(objects.Tenant, "count")
-    after = objects.Tenant()
-    if before is None:
-        after.meta.id, after.meta.name = "count", "x"
-        return TransactionBuilder().create(after), "x"
-    after.CopyFrom(before)
+    before = draft.store.get(objects.Tenant, "count")
+    after = draft.edit(before) if before is not None else draft.create(objects.Tenant(meta=objects.Meta(id="count")))
     after.meta.name += "x"
-    return TransactionBuilder().update(after), after.meta.name
+    return after.meta.name
 
 
-def together(log: Log, *plans: Callable[[Store, int, Callable[[], str]], Planned], request_id: str = "") -> list[str]:
+def together(log: Log, *plans: Plan[str], request_id: str = "") -> list[str]:
     """What each caller got when all but the first come while the first is under way."""
     got = [""] * len(plans)
     numbers = iter(range(1_000))
@@ -159,7 +153,7 @@ def together(log: Log, *plans: Callable[[Store, int, Callable[[], str]], Planned
 
         async def caller(number: int) -> None:
             try:
-                got[number], _ = await writer.commit(plans[number], "test", request_id and f"{request_id}{number}")
+                got[number] = await writer.commit(plans[number], "test", request_id and f"{request_id}{number}")
             except Refused as refused:
                 got[number] = refused.message
 

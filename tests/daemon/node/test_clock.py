@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from daemon.leader.liveness.plan import Limits, Signs, plan_liveness
 from daemon.node.clock import WakingTime
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 LIMITS = Limits(down_s=3.0, restart_s=10.0)
 
@@ -25,11 +27,11 @@ def test_a_leader_that_slept_takes_nobody_down_and_one_that_ran_does() -> None:
     heard = {node.meta.id: started_s for node in model.store.table(objects.Node)}
     signs = Signs(heard, started_s, unanswered_s=dict.fromkeys(heard, started_s + 0.1))
     clock.now_s += 60  # reports have come meanwhile, and are read after this
-    assert not len(plan_liveness(model.store, signs, LIMITS, time.now(), 0))
+    assert not len(transaction_of(plan_liveness, Draft(model.store, 0, str), signs, LIMITS, time.now()))
     for _ in range(3):
         clock.now_s += 1
         time.now()
-    assert len(plan_liveness(model.store, signs, LIMITS, time.now(), 0)) == 3
+    assert len(transaction_of(plan_liveness, Draft(model.store, 0, str), signs, LIMITS, time.now())) == 3
 
 
 def test_a_gap_longer_than_a_tick_counts_for_half_of_one() -> None:

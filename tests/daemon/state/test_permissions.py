@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.permissions import Ask, Asker, asks, confines, refused
 from daemon.workloads.commands.nodes import plan_remove_node
 from daemon.workloads.commands.permissions import permission_views, plan_allow, plan_disallow
@@ -14,6 +15,7 @@ from proto.objects_pb2 import HostPermissions, Mount, Permission
 from spec.volumes.remotes import remote_names
 from tests.daemon.cluster_model import app_spec
 from tests.daemon.permissions import allow, bind, spec, strict_hosts
+from tests.daemon.plans import run_plan, transaction_of
 
 WEB = Asker("default", "shop", "web")
 
@@ -131,12 +133,12 @@ def test_what_was_allowed_is_listed_and_taken_back() -> None:
     views = [(view.permission.value, view.node) for view in permission_views(model.store)]
     assert views == [("/srv", ""), ("/srv", "host-2")]
     request = control.DisallowRequest(permission=Permission(kind=Permission.KIND_MOUNT, value="/srv"), node="host-2")
-    reply, builder = plan_disallow(model.store, request)
+    reply, builder = run_plan(plan_disallow, Draft(model.store, 0, str), request)
     model.apply(builder)
     assert [view.node for view in reply.removed] == ["host-2"]
     assert len(permission_views(model.store)) == 1
     with pytest.raises(Refused, match="there is no permission for"):
-        plan_disallow(model.store, request)
+        run_plan(plan_disallow, Draft(model.store, 0, str), request)
 
 
 @pytest.mark.parametrize(
@@ -154,7 +156,12 @@ def test_what_was_allowed_is_listed_and_taken_back() -> None:
 )
 def test_what_makes_no_sense_is_refused(permission: Permission) -> None:
     with pytest.raises(Refused):
-        plan_allow(strict_hosts().store, control.AllowRequest(permission=permission), "operator/anna", 5)
+        run_plan(
+            plan_allow,
+            Draft(strict_hosts().store, 5, str),
+            control.AllowRequest(permission=permission),
+            "operator/anna",
+        )
 
 
 def test_volumes_that_are_something_else_become_mounts() -> None:
@@ -194,5 +201,9 @@ def test_what_was_allowed_on_a_host_goes_with_it() -> None:
     model = strict_hosts(("host-1", "host-2"))
     for node in ("", "host-2"):
         allow(model, node, kind=Permission.KIND_MOUNT, value="/srv")
-    model.apply(plan_remove_node(model.store, control.RemoveNodeRequest(node="host-2", force=True))[1])
+    model.apply(
+        transaction_of(
+            plan_remove_node, Draft(model.store, 0, str), control.RemoveNodeRequest(node="host-2", force=True)
+        )
+    )
     assert [view.node for view in permission_views(model.store)] == [""]

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from daemon.leader.orchestration.controller import relevant
 from daemon.leader.orchestration.placement.explain import why
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended
 from daemon.workloads.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
 from proto import control_pb2 as control
@@ -20,13 +21,14 @@ from proto import objects_pb2 as objects
 from proto import why_pb2
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.devices import device
+from tests.daemon.plans import run_plan, transaction_of
 
 MIB = 1 << 20
 
 
 def set_quota(model: ClusterModel, tenant: str = "default", unbound: tuple[str, ...] = (), **bounds: Any) -> None:
     request = control.SetQuotaRequest(tenant=tenant, quota=objects.Quota(**bounds), unbound=unbound)
-    model.apply(plan_set_quota(model.store, request, model.new_id)[1])
+    model.apply(transaction_of(plan_set_quota, Draft(model.store, 0, model.new_id), request))
 
 
 def used(model: ClusterModel, tenant: str = "default") -> objects.Quota:
@@ -184,13 +186,13 @@ def test_what_a_quota_cannot_be_is_refused() -> None:
         (control.SetQuotaRequest(tenant="a", unbound=["fun"]), "cannot be limited by a quota"),
     ):
         with pytest.raises(Refused, match=said):
-            plan_set_quota(model.store, request, model.new_id)
+            run_plan(plan_set_quota, Draft(model.store, 0, model.new_id), request)
     with pytest.raises(Refused, match="there is no tenant"):
-        plan_remove_quota(model.store, "nobody")
+        run_plan(plan_remove_quota, Draft(model.store, 0, str), "nobody")
     set_quota(model, "a", tasks=1)
-    model.apply(plan_remove_quota(model.store, "a")[1])
+    model.apply(transaction_of(plan_remove_quota, Draft(model.store, 0, str), "a"))
     with pytest.raises(Refused, match="has no quota"):
-        plan_remove_quota(model.store, "a")
+        run_plan(plan_remove_quota, Draft(model.store, 0, str), "a")
 
 
 OPERATIONS = st.lists(

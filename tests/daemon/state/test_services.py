@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.endpoints import frontend_of
 from daemon.workloads.commands.standalone import plan_create_part, plan_remove_part
 from daemon.workloads.deploy.plan import plan_remove_app
@@ -13,6 +14,7 @@ from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan, transaction_of
 
 
 def owner(name: str = "", volume_name: str = "") -> control.AppSpec:
@@ -153,20 +155,24 @@ def test_what_belongs_to_no_app_is_made_first_and_outlives_apps() -> None:
     with pytest.raises(Refused, match="\n  fairway network create proxy\n  fairway volume create photos\n"):
         model.deploy(guest("proxy", "photos"))
     for part in parts:
-        existed, builder = plan_create_part(model.store, "default", part, model.now_unix_ms, model.new_id)
+        existed, builder = run_plan(
+            plan_create_part, Draft(model.store, model.now_unix_ms, model.new_id), "default", part
+        )
         assert not existed
         model.apply(builder)
-        assert plan_create_part(model.store, "default", part, model.now_unix_ms, model.new_id)[0], "it is there"
+        assert run_plan(plan_create_part, Draft(model.store, model.now_unix_ms, model.new_id), "default", part)[0], (
+            "it is there"
+        )
     model.deploy(guest("proxy", "photos"))
     model.settle()
     assert len(model.serving("api")) == 2
     for part in parts:
         with pytest.raises(Refused, match="is used by guest/api"):
-            plan_remove_part(model.store, part)
+            run_plan(plan_remove_part, Draft(model.store, 0, str), part)
     remove(model, "guest", volumes=True)
     model.settle()
     assert [volume.meta.name for volume in model.store.table(objects.Volume)] == ["photos"]
     for part in parts:
-        model.apply(plan_remove_part(model.store, part))
+        model.apply(transaction_of(plan_remove_part, Draft(model.store, 0, str), part))
     model.settle()
     assert not [*model.store.table(objects.Volume), *model.store.table(objects.Network)]

@@ -6,11 +6,13 @@ from unittest.mock import patch
 
 from daemon.access.tenants.lifecycle import plan_create_tenant
 from daemon.state import stored_bytes as counting
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.tenants_api_pb2 import SetTenantRequest
 from raft.features import ISOLATION_LEVEL, SITES_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.leader.distribution.fleet import model_of
+from tests.daemon.plans import run_plan
 
 
 def test_counting_reads_only_the_objects_that_have_changed() -> None:
@@ -28,8 +30,8 @@ def test_counting_reads_only_the_objects_that_have_changed() -> None:
 def test_a_cluster_that_is_being_upgraded_stores_no_such_quota() -> None:
     model = model_of(0, level=SITES_LEVEL)
     request = SetTenantRequest(name="red")
-    _, reply = plan_create_tenant(model.store, request, "test", 0, model.new_id)
+    reply, _ = run_plan(plan_create_tenant, Draft(model.store, 0, model.new_id), request, "test")
     assert not reply.tenant.tenant.quota.HasField("store_bytes")
     request.set.quota.store_bytes = 1 << 20
-    builder, _ = plan_create_tenant(model.store, request, "test", 0, model.new_id)
+    _, builder = run_plan(plan_create_tenant, Draft(model.store, 0, model.new_id), request, "test")
     assert builder.build("", "test", 0).feature_level == ISOLATION_LEVEL

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from daemon.leader.orchestration.placement import message_size
+from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of, with_spec
 from daemon.workloads.commands.restart import plan_restart
 from daemon.workloads.commands.services import plan_scale
@@ -15,6 +16,7 @@ from proto import objects_pb2 as objects
 from raft.features import ISOLATION_LEVEL, SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.leader.distribution.fleet import change, model_of
+from tests.daemon.plans import transaction_of
 
 BIG = "x" * 50_000
 
@@ -66,11 +68,11 @@ def test_tasks_share_one_revision_and_show_what_copies_would(shape: Callable[...
 def test_scaling_and_restarts_add_no_revision() -> None:
     model = deployed(ISOLATION_LEVEL, plain, replicas=1)
     for replicas in (2, 3):
-        model.apply(plan_scale(model.store, model.service("web"), replicas)[1])
+        model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), replicas))
         model.settle()
     assert [spec_of(task).replicas for task in model.tasks()] == [1, 2, 3]
     before = {task.meta.id for task in model.tasks()}
-    model.apply(plan_restart(model.store, "shop/web", model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), "shop/web"))
     model.settle()
     assert len({task.meta.id for task in model.serving()} - before) == 3
     assert len(revisions(model)) == 1
@@ -84,7 +86,7 @@ def test_a_revision_stays_until_its_last_task_is_forgotten() -> None:
         model.deploy(app_spec(web=spec))
         model.settle()
     assert sorted(each.spec.container.environment["VERSION"] for each in revisions(model)) == ["2", "3", "4", "5"]
-    model.apply(plan_scale(model.store, model.service("web"), 0)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 0))
     model.settle()
     assert not model.tasks() and not revisions(model)
 

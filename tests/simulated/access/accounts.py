@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 from unittest import mock
@@ -16,12 +17,12 @@ from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import load_certificate
 from daemon.node.identity.keys import new_private_key, private_key_pem, public_key_sha256
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
 from proto.control_pb2_grpc import ControlStub
 from proto.formats.keys import load_private_key
 from proto.rules.addresses import API_NAME
-from raft.transaction import TransactionBuilder
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 from tests.simulated.world.wires.channel import AsyncChannel
@@ -35,7 +36,13 @@ def grant(role: str, tenant: str = "", app: str = "", uses: tuple[str, ...] = ()
 def put(cluster: Cluster, stored: Message) -> None:
     """Commits an object as the leader itself."""
     writer = cluster.wait_leader().daemon.parts.voter.leading().writer
-    cluster.call(writer.carry_out, lambda _store, _now: TransactionBuilder().put(stored))
+
+    def plan(draft: Draft) -> None:
+        before, after = draft.store.get(type(stored), stored.meta.id), deepcopy(stored)
+        after.meta.version = before.meta.version if before is not None else 0
+        draft.update(after)
+
+    cluster.call(writer.commit, plan)
 
 
 def add_tenant(cluster: Cluster, name: str, **fields: Any) -> None:

@@ -14,9 +14,9 @@ import pytest
 
 from cli import contexts
 from cli.connection import connect
+from daemon.access.client_renewal import DAY_MS, knows_key
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
-from daemon.node.identity.client_renewal import DAY_MS, knows_key
 from proto.accounts_pb2 import Account
 from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2 import CreateTokenRequest, GetClusterRequest
@@ -111,7 +111,7 @@ def test_an_admin_is_created_beside_older_builds_and_never_on_a_worker(single: C
     worker = single.add_host(worker=True)
     assert "run the command on a voter" in single.fairway("context", "create", host=worker, ok=False).stderr
     with pytest.MonkeyPatch.context() as older:
-        for module in ("daemon.server.api.admin_contexts", "daemon.node.identity.client_renewal"):
+        for module in ("daemon.server.api.admin_contexts", "daemon.access.client_renewal"):
             older.setattr(f"{module}.level_of", lambda _store: ACCESS_LEVEL - 1)
         done = single.fairway("context", "create", "mixed", "-o", "json")
         old_context(single, "old", 10)

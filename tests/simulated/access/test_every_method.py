@@ -64,7 +64,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, make_cluster: Callable[..., Cluster
 
 
 def stop_before_any_effect(monkeypatch: pytest.MonkeyPatch) -> None:
-    planned = Call.planned
+    planned = Call.run_plan
 
     def checked(*arguments: Any) -> Any:
         builder, value = planned(*arguments)
@@ -72,7 +72,7 @@ def stop_before_any_effect(monkeypatch: pytest.MonkeyPatch) -> None:
             raise Refused(PASSED, Kind.NOT_POSSIBLE, PASSED)
         return builder, value
 
-    monkeypatch.setattr(Call, "planned", checked)
+    monkeypatch.setattr(Call, "run_plan", checked)
 
 
 def may(held: Grant, method: Method, needs: Needs | None, tenant: str, app: str) -> bool:

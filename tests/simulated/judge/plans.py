@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from unittest.mock import patch
 
-from daemon.leader.orchestration.plan import Plan
+from daemon.leader.orchestration.plan import PassResult
 from daemon.leader.orchestration.work_queue import Agenda
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from tests.daemon.full_pass import checked_plan
 
@@ -19,10 +20,10 @@ def compared_with_full_passes() -> Iterator[None]:
     """A pass that differs raises, and the leader logs the traceback."""
     plain = Agenda.plan
 
-    def plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
+    def plan(agenda: Agenda, draft: Draft) -> PassResult:
         if len(agenda.store.table(objects.Node)) > HOSTS_MAX:
-            return plain(agenda, now_unix_ms, new_id)
-        return checked_plan(agenda, now_unix_ms, new_id)
+            return plain(agenda, draft)
+        return checked_plan(agenda, draft)
 
     with patch.object(Agenda, "plan", plan):
         yield

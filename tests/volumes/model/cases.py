@@ -9,10 +9,12 @@ import pytest
 import trio
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node
 from proto import control_pb2 as control
 from proto.storage_pb2 import Storage
 from storage.mounting import run
+from tests.daemon.plans import run_plan
 from tests.volumes.model.cluster import volume_cluster
 from tests.volumes.model.user import STORAGES, User, run_steps
 
@@ -138,5 +140,7 @@ async def test_removing_a_host_names_every_volume_that_starts_empty(user, cluste
     home = (await deployed(user, "a", "plain")).node_id
     for name in "bcde":
         await cluster.fill(f"a/{name}", {})
-    message, _ = plan_remove_node(cluster.store, control.RemoveNodeRequest(node=home, force=True))
+    message, _ = run_plan(
+        plan_remove_node, Draft(cluster.store, 0, str), control.RemoveNodeRequest(node=home, force=True)
+    )
     assert "volumes a/b, a/c, a/d, a/data and a/e is no longer in the cluster; they start empty" in message

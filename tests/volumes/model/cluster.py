@@ -23,6 +23,7 @@ from daemon.node.errors import Refused
 from daemon.node.ids import new_id
 from daemon.operations.backup.cluster.recovery_summary import as_restored
 from daemon.state import claims
+from daemon.state.draft import Draft
 from daemon.state.services import slots_of, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, named_volumes, serving
@@ -38,6 +39,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import full_name
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan, transaction_of
 from tests.volumes.model.machine import Machine
 
 ROUND_S = 0.004
@@ -76,8 +78,8 @@ class VolumeCluster(ClusterModel):
         self.agenda = Agenda(self.store, slice_weight_max=math.inf)
         self._leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self._last_heard_s)
 
-    async def carry_out(self, plan) -> None:
-        self.apply(plan(self.store, self.now_unix_ms))
+    async def commit(self, plan) -> None:
+        self.apply(transaction_of(plan, Draft(self.store, self.now_unix_ms, str)))
 
     @property
     def up(self) -> list[Machine]:
@@ -154,7 +156,11 @@ class VolumeCluster(ClusterModel):
         for machine in self.up:
             first = machine.node_id not in self._heard
             report = machine.reports.first("") if first else machine.reports.next()
-            if len(builder := plan_reports(self.store, [(machine.node_id, report)], self.now_unix_ms)):
+            if len(
+                builder := transaction_of(
+                    plan_reports, Draft(self.store, self.now_unix_ms, str), [(machine.node_id, report)]
+                )
+            ):
                 self.apply(builder)
             machine.renewer.renew(partial(self._leases.renew, machine.node_id))
             self._last_heard_s[machine.node_id] = self.now_unix_ms / 1000
@@ -248,7 +254,7 @@ class VolumeCluster(ClusterModel):
 
     def change(self, name: str, **change) -> None:
         request = ChangeVolumeRequest(volume=name, **change)
-        self.apply(plan_change(self.store, request, self.now_unix_ms, self.new_id)[0])
+        self.apply(transaction_of(plan_change, Draft(self.store, self.now_unix_ms, self.new_id), request))
 
     def why(self, name: str) -> str:
         return "\n".join(explain(self.store, name, self.now_unix_ms))
@@ -288,7 +294,7 @@ class VolumeCluster(ClusterModel):
         """`volume import --replace`."""
         app, _, own = name.partition("/")
         target, archive = VolumeTarget(app=app, volume=own, replace=True), io.BytesIO()
-        volume, builder = plan_import(self.store, target, self.now_unix_ms, self.new_id)
+        volume, builder = run_plan(plan_import, Draft(self.store, self.now_unix_ms, self.new_id), target)
         if len(builder):
             self.apply(builder)
         with tarfile.open(fileobj=archive, mode="w") as opened:

@@ -13,6 +13,7 @@ from daemon.node.errors import Refused
 from daemon.state import lookup
 from daemon.state.claims import has_held_data, is_lost
 from daemon.state.data_changes import service_data_warnings
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -20,6 +21,7 @@ from proto.process import durable
 from proto.storage_pb2 import Storage
 from spec.volumes.storage import BLOCK, MEMORY, settled
 from tests.daemon.cluster_model import app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 from tests.volumes.model.cluster import LEASE_MS, VolumeCluster, volume_cluster
 from tests.volumes.model.expectations import Expectations
 
@@ -145,7 +147,7 @@ class User(Expectations):
             return False
         replicas = self.random.randint(0, 2) if replicas is None else replicas
         self._note(service.app, replicas)
-        after, builder = plan_scale(self.cluster.store, service, replicas)
+        after, builder = run_plan(plan_scale, Draft(self.cluster.store, 0, str), service, replicas)
         before, warnings = self._mounted(service.app), service_data_warnings(self.cluster.store, after)
         if len(builder):
             self.cluster.apply(builder)
@@ -166,14 +168,18 @@ class User(Expectations):
         if (service := self._service()) is None:
             return False
         self._note(service.app)
-        self.cluster.apply(plan_remove_service(self.cluster.store, service))
+        self.cluster.apply(transaction_of(plan_remove_service, Draft(self.cluster.store, 0, str), service))
         return None
 
     async def down(self, app: str = "", volumes: bool = False) -> None:
         volumes = volumes or self.random.random() < 0.6
         request = control.RemoveAppRequest(app=app or self.random.choice(APPS), volumes=volumes)
         self._note(request.app, "--volumes" * request.volumes)
-        if len(builder := plan_remove_app(self.cluster.store, request, self.cluster.now_unix_ms)[1]):
+        if len(
+            builder := transaction_of(
+                plan_remove_app, Draft(self.cluster.store, self.cluster.now_unix_ms, str), request
+            )
+        ):
             self.cluster.apply(builder)
         own = (each for each in self.cluster.volumes.values() if each.app == request.app and not is_lost(each))
         self._removed |= {each.meta.id for each in own if request.volumes}

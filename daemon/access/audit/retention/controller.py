@@ -12,11 +12,11 @@ from daemon.access.audit.index import TABLE, AuditIndex, Entry
 from daemon.access.audit.retention.plan import retention_of, to_delete
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
 from proto.process import clock
-from raft.store import ChangeBatch, Store
-from raft.transaction import TransactionBuilder
+from raft.store import ChangeBatch
 
 LOOK_S = 60.0
 DELETED_TOGETHER_MAX = 1_000
@@ -49,7 +49,9 @@ class Retention:
             return
         excess = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
         for first in range(0, len(excess), DELETED_TOGETHER_MAX):
-            await self._voter.leading().writer.carry_out(partial(_delete, excess[first : first + DELETED_TOGETHER_MAX]))
+            await self._voter.leading().writer.commit(
+                partial(_delete, entries=excess[first : first + DELETED_TOGETHER_MAX])
+            )
 
     def _trusts_clock(self) -> bool:
         before_s, self._clock_offset_s = self._clock_offset_s, _clock_offset_s()
@@ -58,12 +60,10 @@ class Retention:
         return clock.monotonic_s() >= self._expires_from_s
 
 
-def _delete(entries: Sequence[Entry], store: Store, _now_unix_ms: int) -> TransactionBuilder:
-    builder = TransactionBuilder()
+def _delete(draft: Draft, entries: Sequence[Entry]) -> None:
     for entry in entries:
-        if entry.id in store.table(AuditRecord):
-            builder.delete(AuditRecord(meta=objects.Meta(id=entry.id, version=entry.revision)))
-    return builder
+        if entry.id in draft.store.table(AuditRecord):
+            draft.delete(AuditRecord(meta=objects.Meta(id=entry.id, version=entry.revision)))
 
 
 def _clock_offset_s() -> float:

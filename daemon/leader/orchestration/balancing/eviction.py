@@ -7,7 +7,7 @@ or are away, moving would only carry it to the others: nothing leaves then.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 
 from daemon.leader.orchestration.balancing.rebalance import left_alone, under_way
 from daemon.leader.orchestration.placement.candidate import candidate_of
@@ -20,8 +20,6 @@ from daemon.state.tasks import age_key, wanted
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from raft.features import WORKLOADS_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 LEAVE_AFTER_MS = 60_000  # what is over by then was not worth a move
 AT_ONCE_MAX = 2
@@ -41,24 +39,23 @@ def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[ob
     return [node for _, _, node in sorted(found, key=lambda one: one[:2])]
 
 
-def plan_relief(
-    store: Store, now_unix_ms: int, new_id: Callable[[], str], boundary: FaultBoundary = NO_BOUNDARY
-) -> TransactionBuilder:
+def plan_relief(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
     """Begins the next move away from such a host, if it is time and there is one."""
-    draft = Draft(store, now_unix_ms, new_id, boundary)
-    nodes = store.table(objects.Node).by_id()
-    leaving = hosts_to_leave(nodes.values(), now_unix_ms)
-    cluster = next(iter(store.table(objects.Cluster)), None)
-    if not leaving or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > now_unix_ms:
-        return TransactionBuilder()
-    if sum(under_way(draft, task) for task in store.table(objects.Task).where(moves)) >= AT_ONCE_MAX:
-        return TransactionBuilder()
+    draft.boundary = boundary
+    nodes = draft.store.table(objects.Node).by_id()
+    leaving = hosts_to_leave(nodes.values(), draft.now_unix_ms)
+    cluster = next(iter(draft.store.table(objects.Cluster)), None)
+    if not leaving or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > draft.now_unix_ms:
+        return
+    if sum(under_way(draft, task) for task in draft.store.table(objects.Task).where(moves)) >= AT_ONCE_MAX:
+        return
     scheduler = Census(draft, nodes).scheduler
     for source in leaving:
         if _move_one(draft, source, nodes, scheduler):
-            draft.edit(cluster).rebalancing.moved_unix_ms = now_unix_ms
-            return draft.builder().needs(WORKLOADS_LEVEL)
-    return TransactionBuilder()
+            draft.edit(cluster).rebalancing.moved_unix_ms = draft.now_unix_ms
+            draft.needs(WORKLOADS_LEVEL)
+            return
+    draft.discard()
 
 
 def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.Node], scheduler: Scheduler) -> bool:

@@ -33,7 +33,6 @@ from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 LOAD_STEP = LOAD_PARTS // 10  # so much fuller is the old host than the new one will be
 GIVEN_UP_MS = 1_800_000  # a service of which a task did not get ready elsewhere is left alone for so long
@@ -302,28 +301,24 @@ class Round:
 class Look:
     """`again_unix_ms`: a look before that is of no use. `round`: where the next one goes on."""
 
-    builder: TransactionBuilder
     again_unix_ms: int
     round: Round
 
 
 def plan_rebalancing(
-    store: Store,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
+    draft: Draft,
     round_: Round,
     out_of_time: OutOfTime,
     boundary: RoundFaultBoundary = NO_BOUNDARY,
 ) -> Look:
     """Begins the next move if it is time; ends what was asked for when a whole round has found nothing to move.
     `out_of_time`: the rest is for the next look."""
-    draft = Draft(store, now_unix_ms, new_id, boundary)
-    for cluster in store.table(objects.Cluster):
+    draft.boundary = boundary
+    draft.needs(WORKLOADS_LEVEL)
+    for cluster in draft.store.table(objects.Cluster):
         if wanted_at_all(cluster):
-            again, after = _look(draft, cluster, round_, out_of_time, boundary.end_round)
-            builder = draft.builder()
-            return Look(builder.needs(WORKLOADS_LEVEL) if len(builder) else builder, again, after)
-    return Look(TransactionBuilder(), now_unix_ms, Round())
+            return Look(*_look(draft, cluster, round_, out_of_time, boundary.end_round))
+    return Look(draft.now_unix_ms, Round())
 
 
 def _look(

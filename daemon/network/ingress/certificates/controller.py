@@ -22,6 +22,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.field_sealing import opened_field, seal_fields
 from daemon.node.identity.file_sealing import content_of
 from daemon.node.identity.keys import new_private_key, private_key_pem
+from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.route_ca import route_ca_id
 from daemon.state.tenants import isolated_tenants
@@ -29,8 +30,6 @@ from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
 from proto.objects_pb2 import TaskFile
 from proto.process import clock
 from raft.errors import NotServed
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.http.routes import CLUSTER_ISSUER
 
 logger = logging.getLogger(__name__)
@@ -107,18 +106,16 @@ class IngressKeeper:
             file = store.get(TaskFile, file_id)
             return None if file is None else content_of(file, identity.cluster_id, identity.cluster_key)
 
-        await self._context.leading().writer.commit(
-            lambda latest, now, new_id: (plan.plan_certificates(latest, now, new_id, opened), None), "leader"
-        )
+        await self._context.leading().writer.commit(lambda draft: plan.plan_certificates(draft, opened))
 
     async def _end_faults(self) -> float | None:
-        await self._context.leading().writer.carry_out(plan.plan_ended_faults)
+        await self._context.leading().writer.commit(plan.plan_ended_faults)
         return 1.0 if len(self._context.store.table(Fault)) else None
 
     async def _renew(self, own: bool) -> None:
         """Lasts while anything is under way, and meanwhile starts what becomes due."""
         if not own and is_rehearsal(self._context.store):
-            await self._context.leading().writer.carry_out(plan.plan_held)
+            await self._context.leading().writer.commit(plan.plan_held)
             return
         work = _UnderWay()
         async with trio.open_nursery() as nursery:
@@ -249,16 +246,11 @@ class IngressKeeper:
     async def _change(self, stored: Stored, change: Callable[[Stored], None]) -> int:
         """Of its newest version, if it is still there. Returns the revision."""
 
-        def changed(store: Store, *_: object) -> tuple[TransactionBuilder, None]:
-            builder, before, after = TransactionBuilder(), store.get(type(stored), stored.meta.id), type(stored)()
-            if before is not None:
-                after.CopyFrom(before)
-                change(after)
-                if after != before:
-                    builder.update(after)
-            return builder, None
+        def changed(draft: Draft) -> None:
+            if (newest := draft.store.get(type(stored), stored.meta.id)) is not None:
+                change(draft.edit(newest))
 
-        return (await self._context.leading().writer.commit(changed, "leader"))[1]
+        return (await self._context.leading().writer.commit_with_revision(changed))[1]
 
 
 def _present(issuer: Issuer | None, name: str) -> Issuer:

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from copy import deepcopy
-
 from cryptography import x509
 
 from daemon.network.ingress.certificates.user_provided import ContentOf, described
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import validity_unix_ms
+from daemon.state.draft import Draft
 from daemon.state.rehearsal import refuse_in_rehearsal
 from daemon.state.routes import routed_services
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Fault, Issuer, OwnCertificate, RetryCertificateRequest, RouteTls
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.http.faults import ends_unix_ms
 from spec.http.issuers import LETS_ENCRYPT_DIRECTORY
@@ -48,40 +45,36 @@ def _tls_of_hosts(store: Store) -> dict[str, tuple[RouteTls, str]]:
     }
 
 
-def plan_certificates(
-    store: Store, now_unix_ms: int, new_id: Callable[[], str], content_of: ContentOf = lambda _: None
-) -> TransactionBuilder:
+def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> None:
     """One from ACME that no route needs is kept, without issuer, until it expires: servers limit repeated orders."""
-    builder, wanted = TransactionBuilder(), _tls_of_hosts(store)
+    wanted = _tls_of_hosts(draft.store)
 
     def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
-        return objects.Meta(id=new_id(), name=name, tenant=tenant, format=1)
+        return objects.Meta(id=draft.new_id(), name=name, tenant=tenant, format=1)
 
     issuers = {tls.issuer for tls, _ in wanted.values()}
-    if LETS_ENCRYPT in issuers and store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
-        builder.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
-    known = {each.meta.name: each for each in store.table(Certificate)}
+    if LETS_ENCRYPT in issuers and draft.store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
+        draft.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
+    known = {each.meta.name: each for each in draft.store.table(Certificate)}
     for host in sorted(wanted.keys() | known.keys()):
-        if len(builder) >= CHANGES_MAX:
+        if draft.change_count >= CHANGES_MAX:
             break
         (tls, tenant), before = wanted.get(host) or (RouteTls(), ""), known.get(host)
         own = OwnCertificate()
         if tls.certificate.name:
-            own = described(tls, before.own if before is not None else own, content_of, now_unix_ms)
+            own = described(tls, before.own if before is not None else own, content_of, draft.now_unix_ms)
         if before is None:
-            builder.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
-        elif host not in wanted and not _is_worth_keeping(before, now_unix_ms):
-            builder.delete(before)
+            draft.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
+        elif host not in wanted and not _is_worth_keeping(before, draft.now_unix_ms):
+            draft.delete(before)
         elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or own != before.own:
-            after = deepcopy(before)
+            after = draft.edit(before)
             after.issuer, after.meta.tenant = tls.issuer, tenant or before.meta.tenant
             after.ClearField("own")
             if own.secret:
                 after.own.CopyFrom(own)
             if tls.issuer != before.issuer:
                 _start_over(after)
-            builder.update(after)
-    return builder
 
 
 def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
@@ -89,15 +82,15 @@ def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
     return ordered or certificate.limited_until_unix_ms > now_unix_ms
 
 
-def plan_retry(store: Store, request: RetryCertificateRequest, now_unix_ms: int) -> TransactionBuilder:
+def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
     """The pauses start again from the shortest. Raises Refused."""
     host = request.host.lower().removesuffix(".")
-    before = store.table(Certificate).unique("name", host)
+    before = draft.store.table(Certificate).unique("name", host)
     if before is None or not before.issuer:
         raise Refused(f"no route gets a certificate for {host!r:.300} from an issuer", Kind.NOT_FOUND)
     if before.issuer != CLUSTER_ISSUER:
-        refuse_in_rehearsal(store, "orders of certificates")
-    until = limited_until(before, store.table(Issuer).unique("name", before.issuer), now_unix_ms)
+        refuse_in_rehearsal(draft.store, "orders of certificates")
+    until = limited_until(before, draft.store.table(Issuer).unique("name", before.issuer), draft.now_unix_ms)
     if until and not request.force:
         raise Refused(
             f"{before.issuer} has limited orders for {host} until {utc_text(until)}; if it has lifted the limit, "
@@ -106,22 +99,18 @@ def plan_retry(store: Store, request: RetryCertificateRequest, now_unix_ms: int)
         )
     if before.chain_pem and not (before.failures or until):
         raise Refused(f"no order for {host} has failed", Kind.NOT_POSSIBLE)
-    after = deepcopy(before)
+    after = draft.edit(before)
     after.renew_unix_ms, after.failures = 0, min(before.failures, 1)
     _lift_limit(after)
-    return TransactionBuilder().update(after)
 
 
-def plan_held(store: Store, now_unix_ms: int) -> TransactionBuilder:
+def plan_held(draft: Draft) -> None:
     """Of a rehearsal: tells why the ACME certificates that are due are not ordered."""
-    builder = TransactionBuilder()
-    for before in store.table(Certificate):
-        due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= now_unix_ms
-        if due and before.problem != HELD_BACK and len(builder) < CHANGES_MAX:
-            after = deepcopy(before)
+    for before in draft.store.table(Certificate):
+        due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= draft.now_unix_ms
+        if due and before.problem != HELD_BACK and draft.change_count < CHANGES_MAX:
+            after = draft.edit(before)
             after.problem = HELD_BACK
-            builder.update(after)
-    return builder
 
 
 def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
@@ -130,12 +119,10 @@ def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: 
     return certificate.limited_until_unix_ms if holds and certificate.limited_until_unix_ms > now_unix_ms else 0
 
 
-def plan_ended_faults(store: Store, now_unix_ms: int) -> TransactionBuilder:
-    builder = TransactionBuilder()
-    for fault in store.table(Fault):
-        if ends_unix_ms(fault) <= now_unix_ms:
-            builder.delete(fault)
-    return builder
+def plan_ended_faults(draft: Draft) -> None:
+    for fault in draft.store.table(Fault):
+        if ends_unix_ms(fault) <= draft.now_unix_ms:
+            draft.delete(fault)
 
 
 def origin(certificate: Certificate, issuer: Issuer | None) -> str:

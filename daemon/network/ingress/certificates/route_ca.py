@@ -16,11 +16,11 @@ from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import CertificateAuthority, load_certificate, validity_unix_ms
 from daemon.node.identity.field_sealing import opened_field, seal_fields
 from daemon.node.identity.identity import Identity
+from daemon.state.draft import Draft
 from daemon.state.route_ca import permits, route_authority
 from proto import objects_pb2 as objects
 from proto.route_ca_pb2 import RotateRouteCaRequest, RouteAuthority, RouteCa, RouteCaReply
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.http.routes import CLUSTER_ISSUER
 from spec.tenants import parse_domain
 
@@ -55,52 +55,42 @@ def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], st
     return authority
 
 
-def plan_rotation(
-    store: Store, identity: Identity, request: RotateRouteCaRequest, now_unix_ms: int, new_id: Callable[[], str]
-) -> TransactionBuilder:
+def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaRequest) -> None:
     """Raises Refused."""
-    authority = _opened(route_authority(store), identity, new_id)
+    authority = _opened(route_authority(draft.store), identity, draft.new_id)
     if request.step == request.STEP_PREPARE:
         if authority.next_certificate_pem:
             raise Refused(
                 "a new CA is prepared already; switch to it with --finish, or drop it with --cancel", Kind.CONFLICT
             )
         domains = _parsed(request.domains or (() if request.any_domain else authority.domains))
-        _check_domains(store, domains)
-        _prepare(authority, domains, now_unix_ms)
+        _check_domains(draft.store, domains)
+        _prepare(authority, domains, draft.now_unix_ms)
     elif request.step not in (request.STEP_FINISH, request.STEP_CANCEL):
         raise Refused("the step must be to prepare, to finish or to cancel")
     elif not authority.next_certificate_pem:
         raise Refused("no new CA is prepared; `fairway route rotate-ca` prepares one", Kind.NOT_POSSIBLE)
     elif request.step == request.STEP_FINISH:
-        _check_domains(store, authority.next_domains)
+        _check_domains(draft.store, authority.next_domains)
         _switch(authority)
     else:
         _drop_next(authority)
     seal_fields(identity, authority)
-    return TransactionBuilder().put(authority)
+    draft.update(authority)
 
 
-def replace_route_ca(
-    store: Store,
-    identity: Identity,
-    builder: TransactionBuilder,
-    now_unix_ms: int,
-    new_id: Callable[[], str],
-    *,
-    stolen: bool = True,
-) -> None:
+def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -> None:
     """For the rotation of the cluster's CA. `stolen`: the keys of the current and the prepared CA are not to be used
     again. Otherwise only routes that still depend on the cluster's CA get another."""
-    authority = _opened(route_authority(store), identity, new_id)
+    authority = _opened(route_authority(draft.store), identity, draft.new_id)
     if authority.certificate_pem and not stolen:
         return
     if stolen or not authority.next_certificate_pem:
         domains = authority.next_domains if authority.next_certificate_pem else authority.domains
-        _prepare(authority, list(domains), now_unix_ms)
+        _prepare(authority, list(domains), draft.now_unix_ms)
     _switch(authority)
     seal_fields(identity, authority)
-    builder.put(authority)
+    draft.update(authority)
 
 
 def _parsed(domains: Sequence[str]) -> list[str]:

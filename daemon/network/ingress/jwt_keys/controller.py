@@ -59,7 +59,7 @@ class KeySetKeeper:
         wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
         self._next = {each: self._next.get(each, _Next()) for each in wanted}
         if len(store.table(KeySet)):
-            await self._context.leading().writer.carry_out(plan.plan_unused)
+            await self._context.leading().writer.commit(plan.plan_unused)
         taken: Counter[str] = Counter()
         async with trio.open_nursery() as nursery:
             for source in sorted(wanted, key=lambda each: self._next[each].at_s):
@@ -90,9 +90,7 @@ class KeySetKeeper:
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
         every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
         wait_s = min(every_s, RETRY_S_MIN * 2 ** min(failures, 10), RETRY_S_MAX) if problem else every_s
-        await context.leading().writer.commit(
-            lambda store, now, new_id: (plan.plan_fetched(store, now, new_id, key, keys, problem), None), "leader"
-        )
+        await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem))
         self._next[source] = _Next(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:
             logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")

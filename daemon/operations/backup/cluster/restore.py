@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from typing import BinaryIO
 
 from daemon.node.config.sections import Config
@@ -30,7 +31,7 @@ from daemon.operations.join.initialise import first_address, first_node, first_o
 from daemon.operations.join.plan import host_network
 from daemon.state import site_rules as rules
 from daemon.state.backups import series_of
-from daemon.state.draft import Draft
+from daemon.state.draft import Draft, preview
 from daemon.state.leases import LeasePool
 from daemon.workloads.commands.nodes import plan_remove_node
 from proto import control_pb2 as control
@@ -179,7 +180,7 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
 def _remove_nodes(store: Store, nodes: list[objects.Node], now_unix_ms: int) -> None:
     for node in nodes:
         request = control.RemoveNodeRequest(node=node.meta.id, force=True)
-        _apply(store, plan_remove_node(store, request)[1], now_unix_ms)
+        _apply(store, preview(partial(plan_remove_node, request=request), store, now_unix_ms), now_unix_ms)
 
 
 def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:

@@ -36,8 +36,6 @@ from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 POLL_S = 30.0
 CALL_S_MAX = 10.0
@@ -69,11 +67,12 @@ class BackupController:
     async def _commit(self, plan: Callable[[Draft], None]) -> int | None:
         """Returns when the plan wants to run again."""
 
-        def planned(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, int | None]:
-            plan(draft := Draft(store, now, new_id, self._boundary))
-            return draft.builder(), draft.wake_at_unix_ms
+        def planned(draft: Draft) -> int | None:
+            draft.boundary = self._boundary
+            plan(draft)
+            return draft.wake_at_unix_ms
 
-        return (await self._voter.leading().writer.commit(planned, actor="leader"))[0]
+        return await self._voter.leading().writer.commit(planned)
 
     async def _schedule(self) -> float | None:
         if not len(self._voter.store.table(BackupTarget)):

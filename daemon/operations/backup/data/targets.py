@@ -23,7 +23,6 @@ from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRe
 from proto.objects_pb2 import Meta, Tenant, Volume
 from raft.features import SITES_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.forms import NAME
 from spec.problems import At, Findings
 from spec.volumes.backups import access_problems
@@ -172,11 +171,11 @@ def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
     return [warning for each in cut_off for warning in stopped_backups(store, each, name)]
 
 
-def plan_remove(store: Store, name: str) -> TransactionBuilder:
+def plan_remove(draft: Draft, name: str) -> None:
     """The repository stays as it is. Raises Refused."""
-    target = find_target(store, name)
-    users = [each for each in store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
+    target = find_target(draft.store, name)
+    users = [each for each in draft.store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
     if users:
         names = names_text(sorted(map(name_in_cluster, users)), "volumes")
         raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)
-    return TransactionBuilder().delete(target)
+    draft.delete(target)

@@ -12,8 +12,6 @@ from daemon.leader.loops import Loop, any_of
 from daemon.operations.join.expired_hosts.plan import is_due, is_gone, plan_forget, why_kept
 from proto import objects_pb2 as objects
 from proto.process import beat, clock
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -46,11 +44,7 @@ class GoneHosts:
                 if node.meta.id not in self._kept:
                     logger.warning("%s is gone, but is not removed: %s", node.meta.name, reason)
                 self._kept.add(node.meta.id)
-            elif (await leading.writer.commit(partial(_plan, node.meta.id), "leader"))[0]:
+            elif await leading.writer.commit(partial(plan_forget, node_id=node.meta.id)):
                 logger.info("%s was removed: it was down for longer than its token allows", node.meta.name)
                 leading.sessions.end(node.meta.id)
                 await self._voter.peers.forget(node.meta.id)
-
-
-def _plan(node_id: str, store: Store, now_unix_ms: int, _new_id: object) -> tuple[TransactionBuilder, bool]:
-    return plan_forget(store, node_id, now_unix_ms)

@@ -6,11 +6,11 @@ from daemon.node.errors import Refused
 from daemon.state.claims import whole_copies
 from daemon.state.cordons import comes_back
 from daemon.state.disconnected import cut_off_hosts
+from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 def is_gone(node: objects.Node) -> bool:
@@ -33,15 +33,17 @@ def why_kept(store: Store, node: objects.Node) -> str:
     return "its site may only be cut off" if node.meta.id in cut_off_hosts(store) else ""
 
 
-def plan_forget(store: Store, node_id: str, now_unix_ms: int) -> tuple[TransactionBuilder, bool]:
+def plan_forget(draft: Draft, node_id: str) -> bool:
     """The removal of the host if it is due, and whether it is."""
-    node = store.get(objects.Node, node_id)
-    if node is None or not is_due(node, now_unix_ms) or why_kept(store, node):
-        return TransactionBuilder(), False
+    node = draft.store.get(objects.Node, node_id)
+    if node is None or not is_due(node, draft.now_unix_ms) or why_kept(draft.store, node):
+        return False
     try:
-        return plan_remove_node(store, control.RemoveNodeRequest(node=node_id))[1], True
+        plan_remove_node(draft, control.RemoveNodeRequest(node=node_id))
     except Refused:  # what `node rm` does only with --force is left to an operator
-        return TransactionBuilder(), False
+        draft.discard()
+        return False
+    return True
 
 
 def is_due(node: objects.Node, now_unix_ms: int) -> bool:

@@ -17,7 +17,7 @@ class ControlAccounts:
 
     async def create_account(self, request: api.CreateAccountRequest, call: Call) -> api.CreateAccountReply:
         key = revocation_key(whole(call.store), call.identity)
-        return await call.apply(lambda store, now, _id: accounts.plan_create(store, request, call.actor, key, now))
+        return await call.commit(lambda draft: accounts.plan_create(draft, request, call.actor, key))
 
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
         store = await call.current_store()
@@ -27,11 +27,11 @@ class ControlAccounts:
         return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
 
     async def change_grant(self, request: api.ChangeGrantRequest, call: Call) -> api.AccountReply:
-        return await call.apply(lambda store, now, _id: accounts.plan_change_grant(store, request, now))
+        return await call.commit(lambda draft: accounts.plan_change_grant(draft, request))
 
     async def revoke_account(self, request: api.RevokeAccountRequest, call: Call) -> api.AccountReply:
         key = revocation_key(whole(call.store), call.identity)
-        return await call.apply(lambda store, now, _id: accounts.plan_revoke(store, request, call.actor, key, now))
+        return await call.commit(lambda draft: accounts.plan_revoke(draft, request, call.actor, key))
 
     async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:
         cluster, rights = cluster_of(whole(await call.current_store())), call.access.rights

@@ -34,4 +34,4 @@ class ControlAddressPools:
 
         if grown(store, request) != next(iter(store.table(objects.Cluster))):
             await ask_each([node for node in store.table(objects.Node) if node.state == objects.NODE_STATE_READY], ask)
-        return (await call.commit(lambda store, _now, _id: plan_grow_pools(store, request, reached)))[0]
+        return await call.commit(lambda draft: plan_grow_pools(draft, request, reached))

@@ -39,14 +39,12 @@ class ControlAlerts:
     async def create_silence(self, request: alerts.CreateSilenceRequest, call: Call) -> alerts.CreateSilenceReply:
         require_level(call.store, MONITORING_LEVEL, "silences")
         tenant = call.tenant if call.is_for_tenant else ""
-        reply = await call.apply(
-            lambda store, now, new_id: plan_silence(store, request, tenant, call.actor, now, new_id)
-        )
+        reply = await call.commit(lambda draft: plan_silence(draft, request, tenant, call.actor))
         await _mark(call)
         return reply
 
     async def remove_silence(self, request: alerts.RemoveSilenceRequest, call: Call) -> alerts.RemoveSilenceReply:
-        silence = await call.apply(lambda store, _now, _id: plan_end(store, request.silence))
+        silence = await call.commit(lambda draft: plan_end(draft, request.silence))
         await _mark(call)
         return alerts.RemoveSilenceReply(silence=silence)
 
@@ -54,4 +52,4 @@ class ControlAlerts:
 async def _mark(call: Call) -> None:
     """At once, so that the caller sees the effect. Where that fails, the leader's next round does it."""
     with contextlib.suppress(Refused):
-        await call.leading().writer.carry_out(plan_silenced)
+        await call.leading().writer.commit(plan_silenced)

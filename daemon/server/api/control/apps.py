@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from daemon.access.call import Call
 from daemon.leader.orchestration.services.job_runs import last_run_succeeded
 from daemon.network.ingress.validation import turn_of, validate_app
@@ -11,6 +9,7 @@ from daemon.server.api.control import views
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
+from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
@@ -19,8 +18,6 @@ from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import as_first
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 Deployed = tuple[control.PlanAppReply, objects.App]
 
@@ -33,11 +30,11 @@ class ControlApps:
         request.app.tenant = call.tenant
         files = prepared_files(request.app, call.identity)
 
-        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, control.PlanAppReply]:
-            changes, builder, _ = plan_deploy(
-                store, request.app, now, new_id, files, _origin(request), images_to_build=request.images_to_build
+        def plan(draft: Draft) -> control.PlanAppReply:
+            changes, _ = plan_deploy(
+                draft, request.app, files, _origin(request), images_to_build=request.images_to_build
             )
-            return builder, changes
+            return changes
 
         changes = await call.dry_run(plan)
         async with turn_of(call.store, call.tenant):
@@ -50,19 +47,19 @@ class ControlApps:
         files = prepared_files(request.app, call.identity)
         planned_at = 0
 
-        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:
+        def plan(draft: Draft) -> Deployed:
             nonlocal planned_at
-            planned_at = store.revision
-            changes, builder, app = plan_deploy(store, request.app, now, new_id, files, _origin(request), checked)
-            check_held(store, request.app)
+            planned_at = draft.store.revision
+            changes, app = plan_deploy(draft, request.app, files, _origin(request), checked)
+            check_held(draft.store, request.app)
             if changes.other_project and not request.take_over:
-                builder = TransactionBuilder()
-            return builder, (changes, app)
+                draft.discard()
+            return (changes, app)
 
         async with turn_of(call.store, call.tenant):
             warnings = await validate_app(call, request.app)
             checked = warnings is not None
-            (changes, app), revision = await call.commit(plan, request.request_id)
+            (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
         if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
             changes, generation = as_first(call.store, changes, app, revision)
@@ -90,7 +87,7 @@ class ControlApps:
         return reply
 
     async def remove_app(self, request: control.RemoveAppRequest, call: Call) -> control.RemoveAppReply:
-        names = await call.apply(lambda store, now, _id: plan_remove_app(store, request, now))
+        names = await call.commit(lambda draft: plan_remove_app(draft, request))
         return control.RemoveAppReply(services=names)
 
     async def list_services(self, request: control.ListServicesRequest, call: Call) -> control.ListServicesReply:
@@ -101,25 +98,25 @@ class ControlApps:
         return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
 
     async def scale_service(self, request: control.ScaleServiceRequest, call: Call) -> control.ScaleServiceReply:
-        def plan(store: Store) -> tuple[tuple[objects.Service, list[str]], TransactionBuilder]:
-            after, builder = plan_scale(store, lookup.find_service(store, request.service), request.replicas)
-            return (after, service_data_warnings(store, after)), builder
+        def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
+            after = plan_scale(draft, lookup.find_service(draft.store, request.service), request.replicas)
+            return (after, service_data_warnings(draft.store, after))
 
-        service, warnings = await call.apply(lambda store, _now, _id: plan(store))
+        service, warnings = await call.commit(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
         return control.ScaleServiceReply(service=stored, warnings=warnings)
 
     async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
-        def plan(store: Store, now: int) -> tuple[TransactionBuilder, tuple[objects.Service, str, list[str]]]:
-            (after, message), builder = plan_steer(store, lookup.find_service(store, request.service), request, now)
-            return builder, (after, message, service_data_warnings(store, after))
+        def plan(draft: Draft) -> tuple[objects.Service, str, list[str]]:
+            (after, message) = plan_steer(draft, lookup.find_service(draft.store, request.service), request)
+            return (after, message, service_data_warnings(draft.store, after))
 
-        (service, message, warnings), revision = await call.commit(lambda store, now, _: plan(store, now))
+        (service, message, warnings), revision = await call.commit_with_revision(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
         return control.SteerRolloutReply(service=stored, message=message, revision=revision, warnings=warnings)
 
     async def remove_service(self, request: control.RemoveServiceRequest, call: Call) -> control.RemoveServiceReply:
-        await call.change(lambda store: plan_remove_service(store, lookup.find_service(store, request.service)))
+        await call.commit(lambda draft: plan_remove_service(draft, lookup.find_service(draft.store, request.service)))
         return control.RemoveServiceReply()
 
 

@@ -14,11 +14,11 @@ from daemon.access.call import Call
 from daemon.access.level import require_access_level
 from daemon.node.errors import Refused
 from daemon.node.rpc.service import Send
+from daemon.state.draft import Draft
 from proto import audit_pb2 as audit
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.audit import retention_problem
 
 IDLE_PAGE_S = 15.0  # an empty page tells a follower that the connection is alive
@@ -64,13 +64,13 @@ class ControlAudit:
         if problem := retention_problem(request):
             raise Refused(problem)
 
-        def plan(store: Store) -> TransactionBuilder:
-            cluster = deepcopy(next(iter(store.table(objects.Cluster))))
+        def plan(draft: Draft) -> None:
+            cluster = deepcopy(next(iter(draft.store.table(objects.Cluster))))
             cluster.audit_age_ms_max = request.age_ms_max or cluster.audit_age_ms_max
             cluster.audit_bytes_max = request.bytes_max or cluster.audit_bytes_max
-            return TransactionBuilder().update(cluster)
+            draft.update(cluster)
 
-        await call.change(plan)
+        await call.commit(plan)
         return await self._reply(call)
 
     async def _reply(self, call: Call) -> audit.AuditRetentionReply:

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
 
 from daemon.access.call import Call
 from daemon.node.rpc.service import Send
 from daemon.operations.backup.cluster.create import backup_pieces
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.rehearsal import plan_end
-from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto.process import clock
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 class ControlBackup:
@@ -34,9 +30,6 @@ class ControlBackup:
                 await send(control.BackupChunk(data=piece))
 
     async def end_rehearsal(self, request: control.EndRehearsalRequest, call: Call) -> control.EndRehearsalReply:
-        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, control.DisasterPlan]:
-            described = plan_end(draft := Draft(store, now, new_id))
-            return draft.builder(), described
 
-        described = await call.dry_run(plan) if request.plan_only else (await call.commit(plan))[0]
+        described = await call.dry_run(plan_end) if request.plan_only else await call.commit(plan_end)
         return control.EndRehearsalReply(plan=described)

@@ -10,7 +10,7 @@ from daemon.node.rpc.service import Send
 from daemon.operations.backup.data import drills
 from daemon.operations.backup.data.plan import why_no_data, with_slots
 from daemon.operations.backup.data.target_maintenance import TargetUpkeep
-from daemon.server.api.control.data_backups import commit, reaching
+from daemon.server.api.control.data_backups import reaching
 from daemon.state.backups import find_target
 from daemon.state.lookup import find_volume
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
@@ -56,7 +56,7 @@ def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
 async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
     reply, store = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True), call.store
     try:
-        run = await commit(call, partial(drills.plan_drill, volume=store.get(Volume, volume.meta.id) or volume))
+        run = await call.commit(partial(drills.plan_drill, volume=store.get(Volume, volume.meta.id) or volume))
     except Refused as refused:
         reply.message = refused.message
         return reply

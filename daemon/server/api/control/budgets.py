@@ -6,6 +6,7 @@ import trio
 
 from daemon.access.call import Call
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft
 from daemon.workloads.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
 from proto import control_pb2 as control
 from proto.process import clock
@@ -18,14 +19,14 @@ class ControlBudgets:
     """Runs on the leader."""
 
     async def set_quota(self, request: control.SetQuotaRequest, call: Call) -> control.SetQuotaReply:
-        view = await call.apply(lambda store, _now, new_id: plan_set_quota(store, request, new_id))
+        view = await call.commit(lambda draft: plan_set_quota(draft, request))
         return control.SetQuotaReply(quota=view)
 
     async def list_quotas(self, request: control.ListQuotasRequest, call: Call) -> control.ListQuotasReply:
         return control.ListQuotasReply(quotas=quota_views(await call.current_store(), request.tenant))
 
     async def remove_quota(self, request: control.RemoveQuotaRequest, call: Call) -> control.RemoveQuotaReply:
-        view = await call.apply(lambda store, _now, _id: plan_remove_quota(store, request.tenant))
+        view = await call.commit(lambda draft: plan_remove_quota(draft, request.tenant))
         return control.RemoveQuotaReply(quota=view)
 
     async def rebalance(self, request: control.RebalanceRequest, call: Call) -> control.RebalanceReply:
@@ -39,7 +40,5 @@ class ControlBudgets:
             return trio.current_time() > ends_s
 
         if request.plan_only or request.status_only:
-            return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time, tenant)[0]
-        return await call.apply(
-            lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time, tenant)
-        )
+            return plan_rebalance(Draft(store, clock.unix_ms(), new_id), request, out_of_time, tenant)
+        return await call.commit(lambda draft: plan_rebalance(draft, request, out_of_time, tenant))

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 from daemon.access.call import Call
 from daemon.leader.context import VoterContext
-from daemon.leader.writer import Author, swapped
+from daemon.leader.writer import Author
 from daemon.monitoring.doctor.raft_status import hand_over
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import tokens
@@ -14,6 +14,7 @@ from daemon.node.identity.certificates import load_certificate
 from daemon.node.ids import new_id
 from daemon.server.api.control import views
 from daemon.state import lookup
+from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
 from daemon.workloads.commands.tokens import token_terms
 from proto import control_pb2 as control
@@ -23,8 +24,6 @@ from proto.process import clock
 from raft.errors import NotServed
 from raft.features import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.schema import without_secrets
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 async def remove_node(
@@ -36,7 +35,7 @@ async def remove_node(
     if node.meta.id == context.identity.node_id:
         await hand_over(context)
         raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
-    message, _ = await leading.writer.commit(lambda store, _now, _id: swapped(plan_remove_node(store, request)), actor)
+    message = await leading.writer.commit(lambda draft: plan_remove_node(draft, request), actor)
     if node.meta.id in context.member.status().voters:
         try:
             await context.member.remove_voter(node.meta.id)
@@ -81,7 +80,7 @@ class ControlCluster:
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
-        node = await call.apply(lambda store, now, _id: plan_update_node(store, request, call.actor, now))
+        node = await call.commit(lambda draft: plan_update_node(draft, request, call.actor))
         return control.UpdateNodeReply(node=call.store.get(objects.Node, node.meta.id) or node)
 
     async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
@@ -98,14 +97,17 @@ class ControlCluster:
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
         token, text = tokens.create(new_id(), request.name, request.role, terms.expires_unix_ms, fingerprint)
         token.MergeFrom(terms)
-        builder = TransactionBuilder().create(token)
-        if token.uses_max or token.labels:
-            builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
-        if token.remove_after_ms:
-            builder.needs(SITES_LEVEL)
-        if token.replaces_node_id:
-            builder.needs(RECOVERY_LEVEL)
-        await call.change(lambda _store: builder)
+
+        def plan(draft: Draft) -> None:
+            draft.create(token)
+            if token.uses_max or token.labels:
+                draft.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
+            if token.remove_after_ms:
+                draft.needs(SITES_LEVEL)
+            if token.replaces_node_id:
+                draft.needs(RECOVERY_LEVEL)
+
+        await call.commit(plan)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 
     async def list_tokens(self, _request: control.ListTokensRequest, call: Call) -> control.ListTokensReply:
@@ -114,10 +116,10 @@ class ControlCluster:
         return control.ListTokensReply(tokens=[_without_secret(token) for token in known])
 
     async def revoke_token(self, request: control.RevokeTokenRequest, call: Call) -> control.RevokeTokenReply:
-        def plan(store: Store, _now: int, _id: object) -> tuple[TransactionBuilder, None]:
+        def plan(draft: Draft) -> None:
             matches = [
                 token
-                for token in store.table(objects.JoinToken)
+                for token in draft.store.table(objects.JoinToken)
                 if request.token and (token.meta.id.startswith(request.token) or token.meta.name == request.token)
             ]
             if len(matches) != 1:
@@ -125,7 +127,7 @@ class ControlCluster:
                 raise Refused(f"{what} {request.token!r}; `fairway token ls` lists them", Kind.NOT_FOUND)
             token = deepcopy(matches[0])
             token.revoked = True
-            return TransactionBuilder().update(token), None
+            draft.update(token)
 
         await call.commit(plan)
         return control.RevokeTokenReply()

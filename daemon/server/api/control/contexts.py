@@ -9,10 +9,7 @@ import trio
 from cryptography.exceptions import UnsupportedAlgorithm
 
 from daemon.access.call import Call
-from daemon.node.errors import Kind, Refused
-from daemon.node.identity.authority import cluster_of, is_replacing_ca, open_for_clients
-from daemon.node.identity.certificates import PeerIdentity, is_operator_name, load_certificate, validity_unix_ms
-from daemon.node.identity.client_renewal import (
+from daemon.access.client_renewal import (
     account_of,
     is_due,
     is_unrecorded,
@@ -21,6 +18,9 @@ from daemon.node.identity.client_renewal import (
     plan_new_key,
     renewed_end_unix_ms,
 )
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.authority import cluster_of, is_replacing_ca, open_for_clients
+from daemon.node.identity.certificates import PeerIdentity, is_operator_name, load_certificate, validity_unix_ms
 from daemon.node.identity.host_port import voter_addresses
 from daemon.node.identity.keys import PublicKey, requested_key, require_p256
 from proto import contexts_pb2 as contexts
@@ -78,7 +78,7 @@ class ControlContexts:
                 Kind.NOT_POSSIBLE,
             )
         authority = open_for_clients(cluster, call.identity)
-        await call.change_own_account(lambda newest, new_id: plan_new_key(newest, peer, key, new_id))
+        await call.change_own_account(lambda draft: plan_new_key(draft, peer, key))
         certificate_pem = authority.sign_client(key, cluster.meta.id, peer, now_unix_ms, end_unix_ms)
         return contexts.RenewContextReply(certificate_pem=certificate_pem, ca_pem=call.identity.ca_pem)
 
@@ -87,7 +87,7 @@ class ControlContexts:
             raise Refused(f"{request.name[:64]!r} is not the name of an operator")
         if len(request.issued_on) > NODE_NAME_CHARACTERS_MAX or len(request.public_key_sha256) not in (0, SHA256_BYTES):
             raise Refused("issued_on is too long, or public_key_sha256 is not a SHA-256 digest")
-        await call.commit(lambda store, _now, new_id: (plan_admin(store, request, new_id), None))
+        await call.commit(lambda draft: plan_admin(draft, request))
         return contexts.RecordAdminReply()
 
 

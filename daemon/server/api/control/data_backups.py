@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from copy import deepcopy
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import grpc
@@ -23,7 +22,6 @@ from daemon.operations.backup.data.retention import chosen_for_removal, mark_dam
 from daemon.state.backup_histories import mark_earlier, mark_foreign, of_cluster, own_cluster
 from daemon.state.backup_retention import annotate
 from daemon.state.backups import Subject, find_target, status_of
-from daemon.state.draft import Draft
 from daemon.state.history import predates_tenant
 from daemon.state.level import require_level
 from daemon.state.lookup import find_volume
@@ -35,15 +33,11 @@ from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
 from raft.features import RECOVERY_LEVEL
 from raft.schema import without_secrets
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
 from spec.volumes.storage import full_name
 from spec.words import names_text
 from storage.restic.process import ResticFailure
-
-R = TypeVar("R")
 
 WAIT_S = 1.0
 DECISION_S_MAX = 30.0
@@ -60,14 +54,6 @@ def reaching(name: str) -> Iterator[None]:
         yield
     except (ResticFailure, OSError) as error:
         raise Refused(f"backup target {name}: {error}", Kind.NOT_POSSIBLE) from error
-
-
-async def commit(call: Call, plan: Callable[[Draft], R]) -> R:
-    def planned(store: Store, now: int, new_id: Callable[[], str]) -> tuple[R, TransactionBuilder]:
-        value = plan(draft := Draft(store, now, new_id))
-        return value, draft.builder()
-
-    return await call.apply(planned)
 
 
 class ControlDataBackups:
@@ -87,7 +73,7 @@ class ControlDataBackups:
         kept = targets.kept_host_password(call.identity, before, request.access)
         with reaching(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access, kept)
-        target = await commit(call, lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
+        target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
         self._controller.upkeep.note_changed(request.name, initialised)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
         if initialised:
@@ -101,7 +87,7 @@ class ControlDataBackups:
         require_level(store := await call.current_store(), RECOVERY_LEVEL, "changes of a target's password")
         refuse_in_rehearsal(store, TARGET_WRITES)
         with reaching(find_target(store, name).meta.name):
-            await self._controller.upkeep.change_password(name, password, lambda plan: commit(call, plan))
+            await self._controller.upkeep.change_password(name, password, call.commit)
         with trio.move_on_after(OLD_KEYS_S_MAX):
             while runs_plan.is_running(target := find_target(store, name)) or (
                 passwords.has_old_keys(target) and not target.retention_problem
@@ -121,14 +107,14 @@ class ControlDataBackups:
     async def remove_backup_target(
         self, request: messages.RemoveBackupTargetRequest, call: Call
     ) -> messages.RemoveBackupTargetReply:
-        await call.change(lambda store: targets.plan_remove(store, request.name))
+        await call.commit(lambda draft: targets.plan_remove(draft, request.name))
         return messages.RemoveBackupTargetReply()
 
     async def back_up_cluster(self, request: messages.BackUpClusterRequest, call: Call) -> messages.StartedBackups:
-        return await commit(call, lambda draft: runs_plan.plan_cluster_backup(draft, request))
+        return await call.commit(lambda draft: runs_plan.plan_cluster_backup(draft, request))
 
     async def back_up_volume(self, request: messages.BackUpVolumeRequest, call: Call) -> messages.StartedBackups:
-        return await commit(call, lambda draft: runs_plan.plan_backup(draft, request))
+        return await call.commit(lambda draft: runs_plan.plan_backup(draft, request))
 
     async def wait_backup(self, request: messages.WaitBackupRequest, call: Call) -> messages.BackupJobState:
         store = await call.current_store()
@@ -204,7 +190,7 @@ class ControlDataBackups:
                     with reaching(source):  # a restored state may not know of the newest backup
                         repository = self._open(host_access(call.identity, find_target(call.store, source)))
                         unreadable[source] = await repository.unreadable_snapshots()
-                started = await commit(call, lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
+                started = await call.commit(lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
                 if ids := unreadable.get(wanted.snapshot.target):
                     started.warnings.append(unreadable_words(ids))
                 reply.runs.append(started)

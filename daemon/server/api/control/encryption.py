@@ -17,7 +17,7 @@ class ControlEncryption:
         return self._reply(call, await call.current_store())
 
     async def update_encryption(self, request: control.UpdateEncryptionRequest, call: Call) -> control.EncryptionReply:
-        await call.change(lambda store: plan_update_encryption(store, request))
+        await call.commit(lambda draft: plan_update_encryption(draft, request))
         return self._reply(call, call.store)
 
     def _reply(self, call: Call, store: Store) -> control.EncryptionReply:

@@ -13,10 +13,10 @@ import trio
 
 from daemon.access.call import Call
 from daemon.access.images import importer_of, readable_config
-from daemon.leader.writer import Plan
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
 from daemon.node.runtime_failures import refused
+from daemon.state.draft import Plan
 from daemon.state.images import SHARED
 from daemon.workloads.images.plan import (
     Arrived,
@@ -69,7 +69,7 @@ class ControlImages:
         importer, intake, node_id = importer_of(call.access), self._pulls.intake, call.identity.node_id
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
-            return lambda store, _now, new_id: plan_arrival(store, importer, map(Arrived, images), node_id, new_id)
+            return lambda draft: plan_arrival(draft, importer, map(Arrived, images), node_id)
 
         async def admit(images: Sequence[LoadedImage]) -> None:
             await call.dry_run(arrival(images))
@@ -80,7 +80,7 @@ class ControlImages:
                     name = await _receive_archive(receive, file, reservation)
                     gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
                     images = await self._images.load_archive(Path(file.name), name or None, gate)
-                stored, _ = await call.commit(arrival(images))
+                stored = await call.commit(arrival(images))
         except RuntimeFailure as error:
             raise refused(error) from error
         except OSError as error:
@@ -96,7 +96,7 @@ class ControlImages:
         return control.ListImagesReply(images=images, node_count=len(store.table(objects.Node)))
 
     async def remove_image(self, request: control.RemoveImageRequest, call: Call) -> control.RemoveImageReply:
-        removed, _ = await call.commit(lambda store, _now, _id: plan_removal(store, importer_of(call.access), request))
+        removed = await call.commit(lambda draft: plan_removal(draft, importer_of(call.access), request))
         return control.RemoveImageReply(removed=removed)
 
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
@@ -128,14 +128,11 @@ class ControlImages:
         return reply
 
     async def tag_image(self, request: control.TagImageRequest, call: Call) -> control.TagImageReply:
-        image, _ = await call.commit(
-            lambda store, _now, new_id: plan_tag(store, importer_of(call.access), request, new_id)
-        )
+        image = await call.commit(lambda draft: plan_tag(draft, importer_of(call.access), request))
         return control.TagImageReply(image=image)
 
     async def prune_images(self, request: control.PruneImagesRequest, call: Call) -> control.PruneImagesReply:
-        reply, _ = await call.commit(lambda store, now, _id: plan_prune(store, importer_of(call.access), request, now))
-        return reply
+        return await call.commit(lambda draft: plan_prune(draft, importer_of(call.access), request))
 
 
 async def _receive_archive(receive: Receive, file: IO[bytes], reservation: Reservation) -> str:

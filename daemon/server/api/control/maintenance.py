@@ -10,7 +10,7 @@ from daemon.access.call import Call
 from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import seal_fields
 from daemon.node.ids import id_of, new_id
-from daemon.operations.maintenance.controller import ANSWER_S_MAX, commit_draft, consensus_of
+from daemon.operations.maintenance.controller import ANSWER_S_MAX, consensus_of
 from daemon.operations.maintenance.runs import chosen_nodes, create_run, steer
 from daemon.operations.maintenance.safety import host_obstacles
 from daemon.operations.maintenance.schedules import remove_schedule, set_schedule
@@ -49,7 +49,7 @@ class ControlMaintenance:
             return without_secrets(run)
 
         if nodes and not request.dry_run:
-            reply.run.CopyFrom(await commit_draft(call, start, call))
+            reply.run.CopyFrom(await call.commit(start))
         return reply
 
     async def _forecasts(
@@ -81,7 +81,7 @@ class ControlMaintenance:
     async def steer_maintenance(
         self, request: maintenance.SteerMaintenanceRequest, call: Call
     ) -> maintenance.SteerMaintenanceReply:
-        run = await commit_draft(call, lambda draft: steer(draft, request, call.actor), call)
+        run = await call.commit(lambda draft: steer(draft, request, call.actor))
         return maintenance.SteerMaintenanceReply(run=without_secrets(run))
 
     async def read_maintenance_log(
@@ -101,11 +101,11 @@ class ControlMaintenance:
             raise Refused("; ".join(problems))
         schedule.meta.CopyFrom(objects.Meta(id=new_id(), name=schedule.meta.name, tenant="default", format=1))
         seal_fields(call.identity, schedule)
-        await commit_draft(call, lambda draft: set_schedule(draft, schedule), call)
+        await call.commit(lambda draft: set_schedule(draft, schedule))
         return maintenance.SetScheduleReply(schedule=without_secrets(schedule))
 
     async def remove_schedule(
         self, request: maintenance.RemoveScheduleRequest, call: Call
     ) -> maintenance.RemoveScheduleReply:
-        await commit_draft(call, lambda draft: remove_schedule(draft, request.name), call)
+        await call.commit(lambda draft: remove_schedule(draft, request.name))
         return maintenance.RemoveScheduleReply()

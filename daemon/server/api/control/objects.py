@@ -10,6 +10,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.field_sealing import seal_fields
 from daemon.node.ids import new_id
 from daemon.state import lookup
+from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.webhooks import plan_webhook
 from daemon.workloads.commands.cluster_address import check_new_address
@@ -20,8 +21,6 @@ from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
 from raft.schema import Kind as StoredKind
 from raft.schema import kind_of_table, without_secrets
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.forms import form_of
 from spec.stored import STORED, Stored, with_article
@@ -47,7 +46,7 @@ class ControlObjects:
             made.confined = call.is_for_tenant
         made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
         seal_fields(call.identity, made)
-        await call.change(lambda store: plan_create(store, row, made))
+        await call.commit(lambda draft: plan_create(draft, row, made))
         reply = control.CreateObjectReply()
         getattr(reply.object, row.plural).append(without_secrets(made))
         return reply
@@ -56,19 +55,21 @@ class ControlObjects:
         row = next((row for row in STORED if row.form and row.word == request.kind), None)
         if row is None:
             raise Refused(f"{request.kind!r} is not one of {_words()}")
-        await call.change(lambda store: plan_remove(store, row, request.name))
+        await call.commit(lambda draft: plan_remove(draft, row, request.name))
         return control.RemoveObjectReply()
 
 
-def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
+def plan_create(draft: Draft, row: Stored, made: Any) -> None:
     """Raises Refused: CONFLICT, EXHAUSTED."""
+    store = draft.store
     table: list[Any] = list(store.table(_kind(row).message))
     if any(each.meta.name == made.meta.name for each in table):
         raise Refused(f"there is {with_article(row.word)} {made.meta.name} already; remove it first", Kind.CONFLICT)
     if not _has_own_limit(made) and sum(not _has_own_limit(each) for each in table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
     if isinstance(made, Webhook):
-        return plan_webhook(store, made)
+        plan_webhook(draft, made)
+        return
     require_level(store, form_of(row.form).level(made), "these options")
     if isinstance(made, ClusterAddress):
         check_new_address(store, made)
@@ -78,18 +79,21 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
             raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
         made.service_id, made.app = service.meta.id, service.app
         if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
-            return TransactionBuilder().needs(ACCESS_LEVEL).create(made)
-    return TransactionBuilder().create(made)
+            draft.needs(ACCESS_LEVEL)
+            draft.create(made)
+            return
+    draft.create(made)
 
 
-def plan_remove(store: Store, row: Stored, name: str) -> TransactionBuilder:
+def plan_remove(draft: Draft, row: Stored, name: str) -> None:
     """Raises Refused (NOT_FOUND)."""
-    table: Iterable[Any] = store.table(_kind(row).message)
+    table: Iterable[Any] = draft.store.table(_kind(row).message)
     found = [each for each in table if name in (each.meta.name, each.meta.id)]
     if len(found) > 1:
         raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
     if found:
-        return TransactionBuilder().delete(found[0])
+        draft.delete(found[0])
+        return
     raise Refused(f"there is no {row.word} {name!r}; `{row.ls}` lists them", Kind.NOT_FOUND)
 
 

@@ -15,12 +15,11 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.field_sealing import opened_field, seal_fields
 from daemon.node.identity.sealing import new_key
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto import oidc_api_pb2 as api
 from proto.oidc_pb2 import OidcProvider
 from raft.schema import without_secrets
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 class ControlOidc:
@@ -50,16 +49,15 @@ class ControlOidc:
             except Refused as refused:
                 raise Refused(f"{refused.message}. --no-check stores it anyway", Kind.NOT_POSSIBLE) from refused
 
-        def stored(store: Store) -> TransactionBuilder:
+        def stored(draft: Draft) -> None:
             if before is None:
-                plan.check_new_provider(store, name)
-            elif plan.find_provider(store, name) != before:
+                plan.check_new_provider(draft.store, name)
+            elif plan.find_provider(draft.store, name) != before:
                 raise Refused(f"provider {name} was changed meanwhile; try again", Kind.CONFLICT)
-            sealed = deepcopy(provider)
+            sealed = draft.edit(provider)
             seal_fields(call.identity, sealed)
-            return TransactionBuilder().put(sealed)
 
-        await call.change(stored)
+        await call.commit(stored)
         return _view(call, plan.find_provider(call.store, name))
 
     async def list_providers(self, request: api.ListProvidersRequest, call: Call) -> api.ListProvidersReply:
@@ -69,20 +67,23 @@ class ControlOidc:
         return api.ListProvidersReply(providers=views)
 
     async def remove_provider(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
-        names, _ = await call.commit(lambda store, _now, _id: plan.plan_remove_provider(store, request.name))
+        names = await call.commit(lambda draft: plan.plan_remove_provider(draft, request.name))
         return api.RemoveOidcReply(accounts=names)
 
     async def create_rule(self, request: api.CreateRuleRequest, call: Call) -> api.CreateRuleReply:
         rule = request.rule
         rule.meta.CopyFrom(objects.Meta(id=new_id(), name=rule.meta.name, format=1))
         rule.repository, rule.grant.rule_id = rule.repository.lower(), ""
-        warnings, _ = await call.commit(
-            lambda store, _now, _id: (plan.plan_create_rule(store, rule), grant_warnings(store, rule.grant))
-        )
+
+        def create(draft: Draft) -> list[str]:
+            plan.plan_create_rule(draft, rule)
+            return grant_warnings(draft.store, rule.grant)
+
+        warnings = await call.commit(create)
         return api.CreateRuleReply(rule=rule, warnings=warnings)
 
     async def remove_rule(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
-        names, _ = await call.commit(lambda store, now, _id: plan.plan_remove_rule(store, request.name, now))
+        names = await call.commit(lambda draft: plan.plan_remove_rule(draft, request.name))
         return api.RemoveOidcReply(accounts=names)
 
 

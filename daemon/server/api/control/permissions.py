@@ -12,9 +12,7 @@ class ControlPermissions:
     """Runs on the leader."""
 
     async def allow(self, request: control.AllowRequest, call: Call) -> control.AllowReply:
-        permission = await call.apply(
-            lambda store, now, _id: plan_allow(store, request, call.actor, now, call.caller.tenant)
-        )
+        permission = await call.commit(lambda draft: plan_allow(draft, request, call.actor, call.caller.tenant))
         return control.AllowReply(
             permission=permission, warnings=[*mount_warnings(permission, call.config), *delegation_warnings(permission)]
         )
@@ -25,4 +23,4 @@ class ControlPermissions:
         return control.ListPermissionsReply(permissions=permission_views(await call.current_store()))
 
     async def disallow(self, request: control.DisallowRequest, call: Call) -> control.DisallowReply:
-        return await call.apply(lambda store, _now, _id: plan_disallow(store, request, call.caller.tenant))
+        return await call.commit(lambda draft: plan_disallow(draft, request, call.caller.tenant))

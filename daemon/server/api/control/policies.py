@@ -5,7 +5,6 @@ from __future__ import annotations
 import grpc
 
 from daemon.access.call import Call
-from daemon.leader.writer import swapped
 from daemon.monitoring.doctor.agent import HostDoctor
 from daemon.network.policies.evaluation import answer_test
 from daemon.network.policies.listing import add_counts, policy_views
@@ -32,13 +31,11 @@ class ControlPolicies:
         for policy in request.policies:
             policy.meta.tenant = policy.meta.tenant or call.tenant
         if request.plan_only:
-            return await call.dry_run(
-                lambda store, _now, make_id: swapped(plan_apply_policies(store, request, make_id))
-            )
-        return await call.apply(lambda store, _now, make_id: plan_apply_policies(store, request, make_id))
+            return await call.dry_run(lambda draft: plan_apply_policies(draft, request))
+        return await call.commit(lambda draft: plan_apply_policies(draft, request))
 
     async def remove_policy(self, request: control.RemovePolicyRequest, call: Call) -> control.RemovePolicyReply:
-        policy = await call.apply(lambda store, _now, _id: plan_remove_policy(store, request.policy))
+        policy = await call.commit(lambda draft: plan_remove_policy(draft, request.policy))
         return control.RemovePolicyReply(policy=policy)
 
     async def test_policy(self, request: control.TestPolicyRequest, call: Call) -> control.TestPolicyReply:

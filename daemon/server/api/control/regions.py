@@ -14,6 +14,7 @@ from daemon.network.regions.controller import Exchange
 from daemon.network.regions.credentials import key_for, seal_tickets, tickets_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
+from daemon.state.draft import Draft
 from proto import regions_api_pb2 as api
 from proto.accounts_api_pb2 import Ticket
 from proto.accounts_pb2 import Account
@@ -24,7 +25,6 @@ from proto.rules.metadata import EXPIRED, REVOKED
 from proto.rules.roles import Verb
 from raft.schema import without_secrets
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 
 CONFIRM_S_MAX = 12.0  # until the inviting region has answered
@@ -42,7 +42,7 @@ class ControlRegions:
         self._exchange = exchange
 
     async def invite_region(self, request: api.InviteRegionRequest, call: Call) -> api.InviteRegionReply:
-        return await call.apply(lambda store, now, _id: pairing.plan_invite(store, request, call.actor, now))
+        return await call.commit(lambda draft: pairing.plan_invite(draft, request, call.actor))
 
     async def join_region(self, request: api.JoinRegionRequest, call: Call) -> api.RegionReply:
         ticket, store = pairing.read_token(request.token), await call.current_store()
@@ -78,10 +78,10 @@ class ControlRegions:
         own = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
         seal = partial(seal_tickets, call.identity)
 
-        def plan(store: Store, now_unix_ms: int, _id: object) -> tuple[api.RegionReply, TransactionBuilder]:
-            return pairing.plan_join(store, own, terms, call.actor, seal, now_unix_ms)
+        def plan(draft: Draft) -> api.RegionReply:
+            return pairing.plan_join(draft, own, terms, call.actor, seal)
 
-        region = plan(call.store, clock.unix_ms(), None)[0].region
+        region = plan(Draft(call.store, clock.unix_ms(), str)).region
         region.meta.id = ""  # it is not stored
         try:
             await self._exchange.links.connect(region, own)
@@ -91,10 +91,10 @@ class ControlRegions:
                 raise Refused(f"{problem} to this region's voters", Kind.NOT_POSSIBLE) from None
             used = f"the token was used by another cluster; look at `fairway region ls` in {ticket.region}"
             raise Refused(_TOKEN_PROBLEMS.get(refused.code, used), Kind.NOT_POSSIBLE) from None
-        return await call.apply(plan)
+        return await call.commit(plan)
 
     async def update_region(self, request: api.UpdateRegionRequest, call: Call) -> api.RegionReply:
-        reply = await call.apply(lambda store, _now, _id: pairing.plan_update(store, request))
+        reply = await call.commit(lambda draft: pairing.plan_update(draft, request))
         reply.region.CopyFrom(without_secrets(reply.region))
         return reply
 
@@ -104,12 +104,13 @@ class ControlRegions:
     async def _remove(self, name: str, call: Call) -> api.RegionReply:
         key = revocation_key(whole(call.store), call.identity)
 
-        def plan(store: Store, _now_unix_ms: int, _id: object) -> tuple[api.RegionReply, TransactionBuilder]:
-            region = pairing.find_region(store, name)
-            reply = api.RegionReply(region=without_secrets(region), own_name=cluster_of(store).region)
-            return reply, pairing.plan_remove(store, region, key)
+        def plan(draft: Draft) -> api.RegionReply:
+            region = pairing.find_region(draft.store, name)
+            reply = api.RegionReply(region=without_secrets(region), own_name=cluster_of(draft.store).region)
+            pairing.plan_remove(draft, region, key)
+            return reply
 
-        return await call.apply(plan)
+        return await call.commit(plan)
 
     async def list_regions(self, _request: api.ListRegionsRequest, call: Call) -> api.ListRegionsReply:
         store, rights = whole(await call.current_store()), call.access.rights

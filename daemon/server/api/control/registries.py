@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from daemon.access.call import Call
 from daemon.access.images import importer_of
 from daemon.node.identity.registry_sealing import sealed_password
+from daemon.state.draft import Draft
 from daemon.workloads.images import registries
 from daemon.workloads.images.pulls import ImagePulls
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import without_secrets
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 
 class ControlRegistries:
@@ -26,14 +23,14 @@ class ControlRegistries:
         name = registries.checked_name(request.registry)
         sealed = sealed_password(call.identity, name, request.login.password) if request.HasField("login") else b""
 
-        def plan(store: Store, _now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, objects.Registry]:
-            return registries.plan_update(store, call.tenant, request, sealed, new_id)
+        def plan(draft: Draft) -> objects.Registry:
+            return registries.plan_update(draft, call.tenant, request, sealed)
 
         if sealed or request.credential_helper:
             tried = await call.dry_run(plan)  # refuses before a helper runs as root
             tried.sealed_password = sealed
             await self._pulls.check(importer_of(call.access), tried)
-        registry, _ = await call.commit(plan)
+        registry = await call.commit(plan)
         return control.UpdateRegistryReply(registry=registry)
 
     async def list_registries(self, _request: control.ListRegistriesRequest, call: Call) -> control.ListRegistriesReply:
@@ -42,5 +39,5 @@ class ControlRegistries:
         return control.ListRegistriesReply(registries=[without_secrets(registry) for registry in found])
 
     async def remove_registry(self, request: control.RemoveRegistryRequest, call: Call) -> control.RemoveRegistryReply:
-        await call.commit(lambda store, _now, _id: registries.plan_removal(store, call.tenant, request.registry))
+        await call.commit(lambda draft: registries.plan_removal(draft, call.tenant, request.registry))
         return control.RemoveRegistryReply()

@@ -8,6 +8,7 @@ from daemon.node.identity.certificates import PeerKind
 from daemon.operations.rotation.controller import RotationDriver, is_absent
 from daemon.operations.rotation.exposed import exposed
 from daemon.operations.rotation.plan import is_running, plan_start
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, StartRotationReply, StartRotationRequest
@@ -24,9 +25,12 @@ class ControlRotation:
         peer = call.caller.peer
         operator = peer.name if peer is not None and peer.kind is PeerKind.OPERATOR else ""
         await call.current_store()
-        return await call.apply(
-            lambda store, now, new_id: plan_start(whole(store), call.identity, request, operator, now, new_id)
-        )
+
+        def plan(draft: Draft) -> StartRotationReply:
+            draft.store = whole(draft.store)
+            return plan_start(draft, call.identity, request, operator)
+
+        return await call.commit(plan)
 
     async def get_rotation(self, request: GetRotationRequest, call: Call) -> GetRotationReply:
         store, now_unix_ms = whole(await call.current_store()), clock.unix_ms()

@@ -36,17 +36,15 @@ class ControlRoutes:
         return route_ca.describe(await call.current_store())
 
     async def rotate_route_ca(self, request: RotateRouteCaRequest, call: Call) -> RouteCaReply:
-        await call.commit(
-            lambda store, now, new_id: (route_ca.plan_rotation(store, call.identity, request, now, new_id), None)
-        )
+        await call.commit(lambda draft: route_ca.plan_rotation(draft, call.identity, request))
         return route_ca.describe(call.store)
 
     async def retry_certificate(self, request: http.RetryCertificateRequest, call: Call) -> http.RetryCertificateReply:
-        await call.commit(lambda store, now, _id: (plan_retry(store, request, now), None))
+        await call.commit(lambda draft: plan_retry(draft, request))
         return http.RetryCertificateReply()
 
     async def set_web_page(self, request: SetWebPageRequest, call: Call) -> SetWebPageReply:
-        await call.change(lambda store: plan_web_page(store, request))
+        await call.commit(lambda draft: plan_web_page(draft, request))
         return SetWebPageReply()
 
     async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:

@@ -31,7 +31,7 @@ class ControlFiles:
         file.meta.labels.update(request.labels)
         async with turn_of(call.store, call.tenant):
             warnings = await validate_version(call, file, request.content)
-            reply = await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
+            reply = await call.commit(lambda draft: plan_create_file(draft, file, request))
         reply.warnings.extend(warnings)
         return reply
 
@@ -42,7 +42,7 @@ class ControlFiles:
 
     async def remove_file(self, request: control.RemoveFileRequest, call: Call) -> control.RemoveFileReply:
         call, name = _named(call, request.name)
-        file = await call.apply(lambda store, _now, _id: plan_remove_file(store, call.tenant, request.kind, name))
+        file = await call.commit(lambda draft: plan_remove_file(draft, call.tenant, request.kind, name))
         return control.RemoveFileReply(file=file)
 
 

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from copy import deepcopy
 
 from daemon.access.call import Call
-from daemon.leader.writer import swapped
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.relay import begun
@@ -33,9 +32,8 @@ class ControlTaskAccess:
     """Runs on any voter whose store is up to date, except for `restart_tasks` and `inspect`."""
 
     async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
-        reply, revision = await call.commit(
-            lambda store, now, _id: swapped(plan_restart(store, request.target, now)),
-            request.request_id,
+        reply, revision = await call.commit_with_revision(
+            lambda draft: plan_restart(draft, request.target), request.request_id
         )
         reply.revision = revision
         return reply

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.access.call import Call
 from daemon.access.level import require_access_level
 from daemon.access.tenants.lifecycle import plan_create_tenant, plan_remove_tenant, plan_update_tenant, tenant_views
-from daemon.leader.writer import Plan
+from daemon.state.draft import Plan
 from proto import tenants_api_pb2 as api
 
 
@@ -15,12 +15,10 @@ class ControlTenants:
     async def create_tenant(self, request: api.SetTenantRequest, call: Call) -> api.SetTenantReply:
         if call.has_committed(request.request_id):  # a retry: the tenant exists because of the first try
             return api.SetTenantReply(tenant=tenant_views(await call.current_store(), request.name)[0])
-        return await _set(
-            call, request, lambda store, now, ids: plan_create_tenant(store, request, call.actor, now, ids)
-        )
+        return await _set(call, request, lambda draft: plan_create_tenant(draft, request, call.actor))
 
     async def update_tenant(self, request: api.SetTenantRequest, call: Call) -> api.SetTenantReply:
-        return await _set(call, request, lambda store, _now, _id: plan_update_tenant(store, request))
+        return await _set(call, request, lambda draft: plan_update_tenant(draft, request))
 
     async def list_tenants(self, request: api.ListTenantsRequest, call: Call) -> api.ListTenantsReply:
         store = await call.current_store()
@@ -28,8 +26,8 @@ class ControlTenants:
 
     async def remove_tenant(self, request: api.RemoveTenantRequest, call: Call) -> api.RemoveTenantReply:
         if request.plan_only:
-            return await call.dry_run(lambda store, _now, _id: plan_remove_tenant(store, request.name))
-        return (await call.commit(lambda store, _now, _id: plan_remove_tenant(store, request.name)))[0]
+            return await call.dry_run(lambda draft: plan_remove_tenant(draft, request.name))
+        return await call.commit(lambda draft: plan_remove_tenant(draft, request.name))
 
     async def check_tenants(self, _request: api.CheckTenantsRequest, call: Call) -> api.CheckTenantsReply:
         require_access_level(call.store, "tenants")
@@ -39,4 +37,4 @@ class ControlTenants:
 async def _set(call: Call, request: api.SetTenantRequest, plan: Plan[api.SetTenantReply]) -> api.SetTenantReply:
     await call.current_store()
     require_access_level(call.store, "tenants")
-    return await call.dry_run(plan) if request.plan_only else (await call.commit(plan, request.request_id))[0]
+    return await call.dry_run(plan) if request.plan_only else await call.commit(plan, request.request_id)

@@ -7,7 +7,6 @@ import contextlib
 import trio
 
 from daemon.access.call import Call
-from daemon.leader.writer import swapped
 from daemon.node.errors import Refused
 from daemon.node.rpc.relay import begun
 from daemon.node.rpc.service import Receive, Send
@@ -32,15 +31,13 @@ class ControlVolumes:
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an import must contain the volume")
         await _wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
-        volume, _ = await call.commit(
-            lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id, call.tenant))
-        )
+        volume = await call.commit(lambda draft: plan_import(draft, first.start, call.tenant))
         await call.audit(volume)
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
         reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
         if volume.backup_status.awaited or volume.backup_status.loading:
-            await call.change(lambda store: plan_imported(store, volume.meta.id))
+            await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
         return reply
 
@@ -58,7 +55,7 @@ class ControlVolumes:
             raise call.access.rights.refusal(Verb.ADMIN)
         if request.WhichOneof("change") in _NEED_NO_TASKS:
             await _wait_released(call, request.volume)
-        volume_id, _ = await call.commit(lambda store, now, new_id: plan_change(store, request, now, new_id))
+        volume_id = await call.commit(lambda draft: plan_change(draft, request))
         return storage.ChangeVolumeReply(volume_id=volume_id)
 
     async def explain_volume(self, request: storage.ExplainVolumeRequest, call: Call) -> storage.ExplainVolumeReply:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from daemon.agent.session.connection import Leader
 from daemon.leader.context import VoterContext, require_voter
+from daemon.leader.node_certificates import sign_renewal
 from daemon.monitoring.doctor.raft_status import own_part
 from daemon.network.sites.directory import Paths
 from daemon.node.errors import Kind, Refused
-from daemon.node.identity.renewal_plan import sign_renewal
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.service import Receive, Send
 from daemon.server.api.control.cluster import remove_node
@@ -65,11 +65,9 @@ class MembershipApi:
         voter = require_voter(self._voter)
         leading = voter.leading()
 
-        renewed, _ = await leading.writer.commit(
-            lambda store, now, _id: sign_renewal(store, voter.identity.cluster_key, node_id, request.request_pem, now),
-            caller.actor,
+        return await leading.writer.commit(
+            lambda draft: sign_renewal(draft, voter.identity.cluster_key, node_id, request.request_pem), caller.actor
         )
-        return renewed
 
     async def leave_cluster(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         node_id = require_node(caller)

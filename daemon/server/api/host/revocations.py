@@ -25,9 +25,7 @@ class RevocationsApi:
         writer, key = voter.leading().writer, revocation_key(voter.store, voter.identity)
         node = voter.store.get(objects.Node, require_node(caller))
         trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
-        actors, _ = await writer.commit(
-            lambda store, now, _id: plan_return(store, request.revocations, trusted, key, now), caller.actor
-        )
+        actors = await writer.commit(lambda draft: plan_return(draft, request.revocations, trusted, key), caller.actor)
         for actor in actors:
             logger.warning("%s is revoked again: %s remembers that it was", actor, caller.actor)
         return ReturnRevocationsReply()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
@@ -11,17 +10,15 @@ from typing import TypeVar
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.leader.writer import Plan
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft, Plan
 from daemon.state.images import Importer
 from daemon.state.usage import check_quota
 from daemon.workloads.images.missing.plan import AGAIN_S_MAX, Try, next_due, settings_version, wanted_images
 from daemon.workloads.images.pulls import ImagePulls, Progress
 from proto import objects_pb2 as objects
 from proto.process import clock
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -102,19 +99,18 @@ class _LeaderWrites:
     importer: Importer
     name: str
 
-    async def commit(self, plan: Plan[R]) -> tuple[R, int]:
-        return await self.voter.leading().writer.commit(partial(self._checked, plan), "leader")
+    async def commit(self, plan: Plan[R]) -> R:
+        return await self.voter.leading().writer.commit(partial(self._checked, plan))
 
     async def dry_run(self, plan: Plan[R]) -> R:
-        return self._checked(plan, self.voter.store, clock.unix_ms(), new_id)[1]
+        return self._checked(plan, Draft(self.voter.store, clock.unix_ms(), new_id))
 
-    def _checked(
-        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
-    ) -> tuple[TransactionBuilder, R]:
+    def _checked(self, plan: Plan[R], draft: Draft) -> R:
+        store = draft.store
         # Meanwhile the image may have been loaded, or its tenant removed or isolated.
         if self.name not in wanted_images(store).get(self.importer, ()):
             raise Refused("no service waits for it now", Kind.CONFLICT)
-        builder, value = plan(store, now_unix_ms, make_id)
+        value = plan(draft)
         if owner := store.table(objects.Tenant).unique("name", self.importer.owner):
-            check_quota(store, owner, list(builder.changes(store.get)))
-        return builder, value
+            check_quota(store, owner, list(draft.builder().changes(store.get)))
+        return value

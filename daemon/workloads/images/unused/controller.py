@@ -25,6 +25,6 @@ async def keep_image_ages(writer: Writer, keep_days: int) -> None:
         waited_s += FULL_LOOK_S
     if not len(writer.store.table(objects.Image)):
         return
-    leaving, _ = await writer.commit(lambda store, now, _id: plan_image_ages(store, now, keep_days), actor="leader")
+    leaving = await writer.commit(lambda draft: plan_image_ages(draft, keep_days))
     for image in leaving:
         logger.info("image %s leaves the cluster: %s", image.name, image.why)

@@ -9,12 +9,12 @@ import itertools
 from dataclasses import dataclass
 
 from daemon.node.host.disk_space import CONDITION
+from daemon.state.draft import Draft
 from daemon.state.images import ImageScope, digests_of, scope_of, scopes_for, unneeded
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 DAY_MS = 86_400_000
 SHIPPED_UNUSED_MS = 3_600_000  # files of a project that no revision uses: a deploy sends them before it begins
@@ -30,11 +30,12 @@ class Leaving:
     why: str
 
 
-def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[TransactionBuilder, list[Leaving]]:
+def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
     """Notes since when an image is not used, and removes what was not used for `keep_days` (0: none for that). Where
     hosts say that their disks are full, the one that was unused for longest goes as well: one a look, for only its
     end shows how much that frees."""
-    builder, leaving = TransactionBuilder(), []
+    store, now_unix_ms = draft.store, draft.now_unix_ms
+    leaving = []
     images = list(store.table(objects.Image))
     free = {image.meta.id for image in unneeded(store)}
     used_last = _used_last(store) if free else {}
@@ -68,14 +69,12 @@ def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[Tra
             going[image.meta.id] = f"nothing uses it, and the disk of {names} is full"
     for image in images:
         if image.meta.id in going:
-            builder.delete(image)
+            draft.delete(image)
             leaving.append(Leaving(image.meta.name, image.size_bytes, going[image.meta.id]))
         elif image.unused_since_unix_ms != since.get(image.meta.id, 0):
-            noted = objects.Image()
-            noted.CopyFrom(image)
+            noted = draft.edit(image)
             noted.unused_since_unix_ms = since.get(image.meta.id, 0)
-            builder.update(noted)
-    return builder, leaving
+    return leaving
 
 
 def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:

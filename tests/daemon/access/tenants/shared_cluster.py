@@ -9,6 +9,7 @@ from daemon.access.admission import Access, admit
 from daemon.access.rights import Rights
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_writes
+from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -16,6 +17,7 @@ from proto.rules.callers import rule_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 from tests.simulated.access.accounts import grant
 
 
@@ -50,7 +52,7 @@ class SharedCluster(ClusterModel):
         app.tenant = access.tenant
         if self.store.table(objects.Tenant).unique("name", app.tenant) is None:
             self.apply(TransactionBuilder().put(objects.Tenant(meta=objects.Meta(id=self.new_id(), name=app.tenant))))
-        reply, builder, _ = plan_deploy(self.planning(who), app, self.now_unix_ms, self.new_id)
+        (reply, _), builder = run_plan(plan_deploy, Draft(self.planning(who), self.now_unix_ms, self.new_id), app)
         check_writes(self.store, access, builder.changes(self.store.get))
         self.apply(builder)
         return reply

@@ -19,6 +19,7 @@ from daemon.network.ingress.validation import check_size, turn_of
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.state.domains import check_app_domains
+from daemon.state.draft import Draft
 from net.proxy.model import ProxySettings
 from net.proxy.plan import plan
 from net.proxy.process import ACCESS_LOG
@@ -28,6 +29,7 @@ from proto.http_pb2 import Certificate, Http, Issuer, ReadTrafficRequest, Route,
 from raft.transaction import TransactionBuilder
 from tests.daemon.access.tenants.shared_cluster import SharedCluster
 from tests.daemon.network.ingress.apps import app_with
+from tests.daemon.plans import transaction_of
 
 RED = "red.example.com"
 
@@ -176,7 +178,7 @@ def test_issuers_are_granted_and_certificates_belong_to_the_tenant_of_their_rout
     model.deploy_as("red", app_with({"hosts": RED, "path": "/blog"}, name="blog"))
     left_over = Certificate(meta={"id": "old", "name": RED, "tenant": "default"}, issuer="acme", problem="no answer")
     model.apply(TransactionBuilder().create(left_over))
-    model.apply(plan_certificates(model.store, model.now_unix_ms, model.new_id))
+    model.apply(transaction_of(plan_certificates, Draft(model.store, model.now_unix_ms, model.new_id)))
     seen = {
         who: [len(model.seen_by(who).table(kind)) for kind in (Issuer, Certificate)]
         for who in ("red", "blue", "default")

@@ -14,6 +14,7 @@ from daemon.network.policies.evaluation import answer_test, judge, party_of_serv
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.chaos.plan import choose
+from daemon.state.draft import Draft
 from daemon.workloads.commands.policies import TENANT_POLICIES_MAX, plan_apply_policies
 from net.firewall.policy import Connection
 from proto import control_pb2 as control
@@ -23,6 +24,7 @@ from proto.doctor_pb2 import PathObservation
 from raft.transaction import TransactionBuilder
 from tests.daemon.access.tenants.shared_cluster import SharedCluster
 from tests.daemon.cluster_model import app_spec, service_spec
+from tests.daemon.plans import run_plan
 
 
 @pytest.fixture
@@ -85,7 +87,11 @@ def test_a_policy_test_counts_hidden_policies_without_naming_them(model):
 def test_a_tenant_has_a_share_of_the_policies(model):
     many = [{"meta": {"name": f"p{n}", "tenant": "red"}, "ingress": {}} for n in range(TENANT_POLICIES_MAX + 1)]
     with pytest.raises(Refused, match="tenant red would have more than"):
-        plan_apply_policies(model.planning("red"), control.ApplyPoliciesRequest(policies=many), model.new_id)
+        run_plan(
+            plan_apply_policies,
+            Draft(model.planning("red"), 0, model.new_id),
+            control.ApplyPoliciesRequest(policies=many),
+        )
 
 
 def test_a_tenant_traces_only_between_its_own_services(model):

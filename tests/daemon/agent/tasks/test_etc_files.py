@@ -8,6 +8,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import content_of, prepared, same_content
 from daemon.node.identity.sealing import new_key
 from daemon.server.api.task_file_contents import read_contents
+from daemon.state.draft import Draft
 from daemon.workloads.commands.secrets import check_file, list_files, plan_create_file, plan_remove_file
 from daemon.workloads.commands.services import plan_remove_app
 from daemon.workloads.deploy.plan import plan_deploy
@@ -16,6 +17,7 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from spec.files import FILE_BYTES_MAX
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 
 SECRET, CONFIG = objects.FILE_KIND_SECRET, objects.FILE_KIND_CONFIG
 KEY = new_key()
@@ -44,15 +46,15 @@ class Model(ClusterModel):
         return self.changed(request, sealed(name, content))
 
     def changed(self, request: control.CreateFileRequest, file: objects.TaskFile) -> control.CreateFileReply:
-        reply, builder = plan_create_file(self.store, file, request, self.now_unix_ms, self.new_id)
+        reply, builder = run_plan(plan_create_file, Draft(self.store, self.now_unix_ms, self.new_id), file, request)
         self.apply(builder)
         return reply
 
     def remove(self, name: str, kind: objects.FileKind.ValueType = SECRET) -> None:
-        self.apply(plan_remove_file(self.store, "default", kind, name)[1])
+        self.apply(transaction_of(plan_remove_file, Draft(self.store, 0, str), "default", kind, name))
 
     def deploy_with(self, app: control.AppSpec, *files: objects.TaskFile) -> control.PlanAppReply:
-        reply, builder, _ = plan_deploy(self.store, app, self.now_unix_ms, self.new_id, files)
+        (reply, _), builder = run_plan(plan_deploy, Draft(self.store, self.now_unix_ms, self.new_id), app, files)
         self.apply(builder)
         return reply
 
@@ -139,7 +141,9 @@ def test_what_an_app_defines_changes_with_its_file_and_goes_with_it() -> None:
         model.rotate("shop_pw", b"third")
     with pytest.raises(Refused, match="Compose file of app shop"):
         model.remove("shop_pw")
-    _, removal = plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), model.now_unix_ms)
+    _, removal = run_plan(
+        plan_remove_app, Draft(model.store, model.now_unix_ms, str), control.RemoveAppRequest(app="shop")
+    )
     model.apply(removal)
     model.settle()
     assert model.versions("shop_pw") == []
@@ -193,8 +197,12 @@ def test_listings_tell_a_configs_content_and_never_a_secrets() -> None:
 def test_a_cluster_with_older_builds_gets_none() -> None:
     model = Model()
     request = control.CreateFileRequest(kind=SECRET)
-    _, builder = plan_create_file(model.store, sealed("pw", b"x"), request, model.now_unix_ms, model.new_id)
+    _, builder = run_plan(
+        plan_create_file, Draft(model.store, model.now_unix_ms, model.new_id), sealed("pw", b"x"), request
+    )
     assert builder.build("request", "test", 0).feature_level == WORKLOADS_LEVEL
     model.apply(builder)
-    _, deploy, _ = plan_deploy(model.store, app_spec(web=using("pw")), model.now_unix_ms, model.new_id)
+    (_, _), deploy = run_plan(
+        plan_deploy, Draft(model.store, model.now_unix_ms, model.new_id), app_spec(web=using("pw"))
+    )
     assert deploy.build("request", "test", 0).feature_level == WORKLOADS_LEVEL

@@ -25,6 +25,7 @@ from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.loops import Loop
 from daemon.leader.orchestration.controller import Orchestrator, relevant
 from daemon.node.host.state_parts import COMMON_PARTS
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
@@ -39,6 +40,7 @@ from tests.daemon.leader.distribution.fleet import (
     report,
     start_tasks,
 )
+from tests.daemon.plans import transaction_of
 
 RESTARTS, ROUNDS_MAX = 5, 200
 
@@ -142,7 +144,11 @@ async def measure(fleet: Fleet, hosts: int) -> dict[str, float]:
     with measured("loss"):
         for host in lost:
             host.session.cancel()
-        while len(builder := plan_liveness(model.store, signs, Limits(3, 10), 100.0, now_unix_ms())):
+        while len(
+            builder := transaction_of(
+                plan_liveness, Draft(model.store, now_unix_ms(), str), signs, Limits(3, 10), 100.0
+            )
+        ):
             model.apply(builder)
         await settle()
     with measured("leader"):

@@ -18,12 +18,14 @@ from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft, Plan
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, service_spec
+from tests.daemon.plans import run_plan
 
 
 def model_of(hosts: int, *, labelled: bool = False, level: int = FEATURE_LEVEL) -> ClusterModel:
@@ -150,12 +152,12 @@ class Commits:
     def __init__(self, model: ClusterModel) -> None:
         self._model, self.store = model, model.store
 
-    async def commit(self, plan: Any, actor: str) -> tuple[Any, int]:
-        builder, value = plan(self.store, self._model.now_unix_ms, self._model.new_id)
+    async def commit(self, plan: Plan[Any], actor: str = "leader") -> Any:
+        value, builder = run_plan(plan, Draft(self.store, self._model.now_unix_ms, self._model.new_id))
         if len(builder):
             self._model.apply(builder)
         await trio.lowlevel.checkpoint()
-        return value, self.store.revision
+        return value
 
 
 class Fleet:

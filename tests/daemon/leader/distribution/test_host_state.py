@@ -7,12 +7,14 @@ from hypothesis import strategies as st
 
 from daemon.leader.distribution.host_state import HostStates
 from daemon.monitoring.events.plan import events_of
+from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoints, frontends
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 
 def items(state: HostState) -> dict[str, HostItem]:
@@ -46,7 +48,7 @@ def test_a_stopped_task_is_withdrawn_at_once_and_forgotten_when_gone() -> None:
     (task,) = model.tasks()
     states = HostStates(model.store)
     model.batches.clear()
-    model.apply(plan_scale(model.store, model.service("web"), 0)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 0))
     model.plan()
     deltas = [states.advance(batch) for batch in model.batches]
     changed = [item.endpoint for delta in deltas for item in delta.common.put if item.HasField("endpoint")]
@@ -78,7 +80,7 @@ def test_a_host_keeps_the_log_of_a_task_until_the_cluster_forgets_it() -> None:
     assert f"log/{task.meta.id}" in known
     assert f"task/{task.meta.id}" not in known
     model.batches.clear()
-    model.apply(plan_scale(model.store, model.service("web"), 0)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 0))
     model.settle()
     for batch in model.batches:
         apply(known, states.advance(batch).per_node.get("node-host-1", HostState()))
@@ -130,7 +132,11 @@ def test_changes_add_up_to_the_complete_state(operations: list[tuple[str, int]])
                 model.change_node("host-2", network=objects.NodeNetwork(tunnel_mac=f"02:{value}"))
             case "r":
                 for app in model.store.table(objects.App):
-                    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app=app.meta.name), 0)[1])
+                    model.apply(
+                        transaction_of(
+                            plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app=app.meta.name)
+                        )
+                    )
             case "p":
                 model.plan()
                 model.host_step()

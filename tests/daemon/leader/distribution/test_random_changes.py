@@ -18,6 +18,7 @@ from daemon.node.host.network_values import frontend_value, network_value
 from daemon.node.host.policies import policy_value
 from daemon.node.host.view import HostView
 from daemon.state import endpoints as derived
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended
 from daemon.workloads.commands.services import plan_remove_app
 from net.firewall.policy import TASK, Connection, Party, Policies, World
@@ -37,6 +38,7 @@ from tests.daemon.leader.distribution.fleet import (
     known,
     model_of,
 )
+from tests.daemon.plans import transaction_of
 from tests.tiers import scaled
 
 APPS, SERVICES, STEPS = ("shop", "blog", "wiki"), ("web", "db"), 60
@@ -76,7 +78,7 @@ async def step(fleet: Fleet, draw: random.Random) -> None:
         case 3:
             with contextlib.suppress(Refused):  # there is none
                 request = control.RemoveAppRequest(app=draw.choice(APPS))
-                model.apply(plan_remove_app(model.store, request, model.now_unix_ms)[1])
+                model.apply(transaction_of(plan_remove_app, Draft(model.store, model.now_unix_ms, str), request))
         case 4:
             meta = objects.Meta(id=(name := f"policy-{draw.randrange(2)}"), name=name, tenant="default")
             policy = objects.Policy(meta=meta, selects=selector(draw), ingress=rules(draw))

@@ -14,6 +14,7 @@ from daemon.leader.distribution.plan import Distribution
 from daemon.node.errors import Refused
 from daemon.node.host import state_parts
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -21,6 +22,7 @@ from proto.host_pb2 import HostInstruction, HostItem, HostReport, HostState
 from raft.features import FEATURE_LEVEL
 from tests.daemon.cluster_model import ClusterModel, app_spec, with_volume
 from tests.daemon.leader.distribution.fleet import Fleet, change, in_fleet, known, model_of, on
+from tests.daemon.plans import transaction_of
 
 HOST = "node-host-2"
 
@@ -64,7 +66,9 @@ def test_parts_are_the_same_in_every_build() -> None:
 def test_what_was_removed_while_the_host_was_away_goes() -> None:
     model, view = site("shop", "blog"), HostView()
     resume(view, model)
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="blog", volumes=True), 0)[1])
+    model.apply(
+        transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="blog", volumes=True))
+    )
     model.settle()
     assert not [item for item in resume(view, model).put if item.HasField("endpoint")]
 

@@ -9,6 +9,7 @@ from daemon.leader.distribution.outboxes import HOLD_S_PER_HOST, PROMPT_S_MAX
 from daemon.leader.distribution.plan import Distribution
 from daemon.leader.loops import PAUSE_S_MIN
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft
 from daemon.state.endpoints import ALL_ENDPOINTS_HOSTS_MAX
 from daemon.state.task_spec import with_spec
 from daemon.workloads.commands.services import plan_scale
@@ -17,6 +18,7 @@ from proto.host_pb2 import HostState
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 from tests.daemon.leader.distribution.fleet import Fleet, Host, add_node, change, in_fleet, model_of, on
+from tests.daemon.plans import transaction_of
 
 PUBLISHED = objects.PortSpec(protocol="tcp", target=80, published=8080)
 
@@ -138,7 +140,7 @@ def test_a_service_that_was_scaled_to_zero_comes_back_to_its_clients() -> None:
 
     async def body(fleet: Fleet) -> None:
         for replicas in (1, 0, 1):
-            model.apply(plan_scale(model.store, model.service("db"), replicas)[1])
+            model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("db"), replicas))
             model.settle()
             await fleet.rest()
             assert (len(fleet["host-3"].balanced), len(fleet["host-4"].balanced)) == (1 + replicas, 1)
@@ -182,7 +184,7 @@ def test_holding_delays_a_withdrawal_only_while_much_changes_and_then_for_a_boun
             fleet.nursery.start_soon(churn)
         await trio.sleep(0.15)
         began_s = trio.current_time()
-        model.apply(plan_scale(model.store, model.service("web"), 1)[1])
+        model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 1))
         model.plan()
         await fleet.rest()
         assert times_s[0] - began_s <= (hosts * HOLD_S_PER_HOST if busy else PROMPT_S_MAX) + 2 * PAUSE_S_MIN

@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from daemon.leader.distribution import confirmations
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_scale
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec
 from tests.daemon.leader.distribution.fleet import Fleet, Host, ReleasedHost, change, in_fleet, model_of, on
+from tests.daemon.plans import transaction_of
 
 
 def two_apps(*, level: int = 7) -> ClusterModel:
@@ -24,7 +26,7 @@ def two_apps(*, level: int = 7) -> ClusterModel:
 async def stop(fleet: Fleet, name: str) -> objects.Task:
     model = fleet.model
     (task,) = model.alive(name)
-    model.apply(plan_scale(model.store, model.service(name), 0)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service(name), 0))
     model.plan()
     await fleet.rest()
     return task

@@ -24,12 +24,14 @@ from daemon.leader.encryption.plan import (
 from daemon.leader.encryption.progress import encryption_reply
 from daemon.leader.reports.plan import plan_reports
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.workloads.commands.encryption import plan_update_encryption
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 WIREGUARD, NONE = objects.ENCRYPTION_WIREGUARD, objects.ENCRYPTION_NONE
 PLAIN, TAKES_ONE, SENDS_ONE, ON = Way(), Way(0, (0, 1), 1), Way(1, (0, 1), 1), Way(1, (1,), 1)
@@ -106,7 +108,9 @@ class Cluster:
         return way_of(self.stored.encryption)
 
     def ask(self, **request: object) -> None:
-        builder = plan_update_encryption(self.model.store, control.UpdateEncryptionRequest(**request))  # type: ignore[arg-type]
+        builder = transaction_of(
+            plan_update_encryption, Draft(self.model.store, 0, str), control.UpdateEncryptionRequest(**request)
+        )  # type: ignore[arg-type]
         self._apply(builder)
 
     def acknowledged(self) -> int:
@@ -114,7 +118,9 @@ class Cluster:
 
     def lead(self) -> bool:
         """One look of the leader; whether it made a step."""
-        builder = plan_encryption(self.model.store, self.acknowledged(), self.model.now_unix_ms)
+        builder = transaction_of(
+            plan_encryption, Draft(self.model.store, self.model.now_unix_ms, str), self.acknowledged()
+        )
         return self._apply(builder)
 
     def follow(self, host: ModelHost) -> None:
@@ -125,7 +131,11 @@ class Cluster:
         epochs = [epoch for epoch in self.way.receiving if epoch] if host.able else []
         problem = "" if host.able or self.way.receiving == (CLEAR,) else "no WireGuard"
         report = report_of({epoch: bytes([epoch]) * 32 for epoch in epochs}, problem)
-        self._apply(plan_reports(store, [(host.node_id, HostReport(encryption=report))], self.model.now_unix_ms))
+        self._apply(
+            transaction_of(
+                plan_reports, Draft(store, self.model.now_unix_ms, str), [(host.node_id, HostReport(encryption=report))]
+            )
+        )
 
     def set_up(self, host: ModelHost, up: bool) -> None:
         host.up = up
@@ -280,7 +290,7 @@ def test_keys_that_are_none_are_not_stored() -> None:
     cluster = Cluster(1)
     report = report_of({1: b"short", 2: bytes(32), 3: bytes(32), 4: bytes(32)}, "x" * 10_000)
     reports = [("node-host-1", HostReport(encryption=report)), ("unknown", HostReport(encryption=report))]
-    cluster.model.apply(plan_reports(cluster.model.store, reports, 1))
+    cluster.model.apply(transaction_of(plan_reports, Draft(cluster.model.store, 1, str), reports))
     node = cast(objects.Node, cluster.model.store.get(objects.Node, "node-host-1"))
     assert [key.epoch for key in node.network.keys] == [2]
     assert len(node.network.encryption_problem) == 500

@@ -8,11 +8,13 @@ from daemon.leader.feature_level.plan import next_level, plan_level, too_old
 from daemon.leader.liveness.plan import Limits, Signs, plan_liveness
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.voters.plan import plan_voters
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from raft.cluster_level import level_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import run_plan, transaction_of
 
 UP, DOWN = objects.NODE_STATE_READY, objects.NODE_STATE_DOWN
 
@@ -48,7 +50,7 @@ def test_the_level_that_everybody_knows(
 ) -> None:
     store = store_with(1, **hosts)
     assert next_level(store, "abc", known) == wanted
-    builder, planned = plan_level(store, "abc", known)
+    planned, builder = run_plan(plan_level, Draft(store, 0, str), "abc", known)
     assert planned == wanted
     assert (len(builder) == 0) == (wanted == 1)
     if wanted > 1:
@@ -61,14 +63,14 @@ def test_the_level_that_everybody_knows(
 def test_the_level_never_falls_and_without_voters_it_stays() -> None:
     store = store_with(3, a=(1, UP), b=(1, UP), c=(1, UP))
     assert next_level(store, "abc", 5) == 3
-    assert len(plan_level(store, "abc", 5)[0]) == 0
+    assert len(transaction_of(plan_level, Draft(store, 0, str), "abc", 5)) == 0
     assert next_level(store_with(1, a=(2, UP)), "", 2) == 1
     assert next_level(store_with(1, a=(2, UP)), "ax", 2) == 1  # a voter that no object is known of
 
 
 def test_a_voter_that_changes_meanwhile_makes_the_plan_anew() -> None:
     store = store_with(1, a=(2, UP))
-    raising = plan_level(store, "a", 2)[0].build("raise", "leader", 2)
+    raising = transaction_of(plan_level, Draft(store, 0, str), "a", 2).build("raise", "leader", 2)
     node = objects.Node()
     node.CopyFrom(store.get(objects.Node, "a") or node)
     node.description.feature_level = 1
@@ -93,7 +95,7 @@ def test_a_host_that_is_kept_out_is_down_and_its_message_says_why() -> None:
 
     def planned(why: str) -> TransactionBuilder:
         signs = Signs({"a": 10.0}, 0.0, {"b": 10.0}, {"b": why})  # its kernel answers, which changes nothing
-        return plan_liveness(store, signs, Limits(down_s=3.0, restart_s=10.0), 10.0, 5)
+        return transaction_of(plan_liveness, Draft(store, 5, str), signs, Limits(down_s=3.0, restart_s=10.0), 10.0)
 
     store.apply(planned("b is too old").build("down", "leader", 5), 2)
     node = store.get(objects.Node, "b")
@@ -105,7 +107,7 @@ def test_a_host_that_is_kept_out_is_down_and_its_message_says_why() -> None:
 def test_the_first_report_of_a_session_says_at_once_what_a_host_runs() -> None:
     store = store_with(1, a=(2, UP))
     report = HostReport(address="10.0.0.1", feature_level=1, fairway_version="0.1")
-    store.apply(plan_reports(store, [("a", report)], 5).build("r2", "leader", 5), 2)
+    store.apply(transaction_of(plan_reports, Draft(store, 5, str), [("a", report)]).build("r2", "leader", 5), 2)
     node = store.get(objects.Node, "a")
     assert node is not None
     assert (node.description.feature_level, node.description.fairway_version) == (1, "0.1")

@@ -14,9 +14,11 @@ import trio.testing
 from daemon.leader.liveness import plan as liveness_plan
 from daemon.leader.liveness.controller import IN_TURN_HOSTS, Liveness
 from daemon.leader.liveness.plan import Limits, is_blind, plan_liveness
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 READY, SILENT, DOWN = objects.NODE_STATE_READY, objects.NODE_STATE_SILENT, objects.NODE_STATE_DOWN
 ELECTED_S = 100.0
@@ -26,8 +28,8 @@ def states_at(times_s: list[float], address: str, heard_s: float, count: int = 1
     """After each of these rounds of a leader, between which its probes end."""
     model, now_s = ClusterModel(0), ELECTED_S
 
-    async def carry_out(plan):
-        if len(builder := plan(model.store, model.now_unix_ms)):
+    async def commit(plan):
+        if len(builder := transaction_of(plan, Draft(model.store, model.now_unix_ms, str))):
             model.apply(builder)
 
     async def main(port: int) -> list[Counter]:
@@ -35,7 +37,7 @@ def states_at(times_s: list[float], address: str, heard_s: float, count: int = 1
         heard = {model.add_node(f"n{n}").meta.id: heard_s for n in range(count)}
         for n in range(count):
             model.change_node(f"n{n}", address=address, api_port=port)
-        writer, found = SimpleNamespace(store=model.store, carry_out=carry_out), []
+        writer, found = SimpleNamespace(store=model.store, commit=commit), []
         async with trio.open_nursery() as nursery:
             old_builds = dict.fromkeys(heard, 0.0)
             liveness = Liveness(
@@ -86,8 +88,8 @@ class Fleet:
     async def answers(self, *_: object) -> bool:
         return self.kernels_answer
 
-    async def carry_out(self, plan) -> None:
-        if len(builder := plan(self.store, self.model.now_unix_ms)):
+    async def commit(self, plan) -> None:
+        if len(builder := transaction_of(plan, Draft(self.store, self.model.now_unix_ms, str))):
             self.model.apply(builder)
 
     async def second(self) -> None:
@@ -116,9 +118,11 @@ def test_judging_the_suspects_leaves_nothing_for_a_look_at_all_hosts(
                     fleet.kernels_answer = chance.random() < 0.4
                 fleet.silent ^= {chance.choice(fleet.node_ids)}
                 await fleet.second()
-                liveness, now = fleet.liveness, (fleet.now_s, fleet.model.now_unix_ms)
+                liveness, draft = fleet.liveness, Draft(fleet.store, fleet.model.now_unix_ms, str)
                 hold = liveness.hold_left_s(), is_blind(liveness._hold, fleet.limits, fleet.now_s)
-                assert not len(plan_liveness(fleet.store, liveness._signs, fleet.limits, *now, None, *hold))
+                assert not len(
+                    transaction_of(plan_liveness, draft, liveness._signs, fleet.limits, fleet.now_s, None, *hold)
+                )
                 seen |= {node.state for node in fleet.store.table(objects.Node)}
         assert {READY, DOWN} <= seen
 

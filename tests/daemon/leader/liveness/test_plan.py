@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from daemon.leader.liveness.plan import Limits, Signs, calm_s, falling_silent, plan_liveness
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import transaction_of
 
 READY, DOWN, NEW = objects.NODE_STATE_READY, objects.NODE_STATE_DOWN, objects.NODE_STATE_UNSPECIFIED
 SILENT = objects.NODE_STATE_SILENT
@@ -47,7 +49,7 @@ def test_states_follow_what_was_heard(state: int, heard_s: float | None, now_s: 
     one_node(model, state)
     heard = {} if heard_s is None else {"node-a": heard_s}
     signs = Signs(heard, 100.0, unanswered_s={"node-a": now_s})
-    builder = plan_liveness(model.store, signs, LIMITS, now_s, model.now_unix_ms)
+    builder = transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, now_s)
     assert len(builder) == (0 if expected == state else 1)
     if len(builder):
         model.apply(builder)
@@ -75,7 +77,7 @@ def test_a_host_whose_kernel_answers_has_longer(
     one_node(model, state)
     heard = {} if heard_s is None else {"node-a": heard_s}
     signs = Signs(heard, 100.0, {"node-a": answered_s}, unanswered_s={"node-a": now_s})
-    model.apply(plan_liveness(model.store, signs, LIMITS, now_s, model.now_unix_ms))
+    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, now_s))
     assert state_of(model) == expected
 
 
@@ -83,7 +85,7 @@ def test_a_probe_that_failed_before_the_last_report_takes_no_host_down() -> None
     model = ClusterModel(0)
     one_node(model, READY)
     signs = Signs({"node-a": 105.0}, 100.0, unanswered_s={"node-a": 104.0})
-    assert len(plan_liveness(model.store, signs, LIMITS, 110.0, model.now_unix_ms)) == 0
+    assert len(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, 110.0)) == 0
 
 
 def test_the_tasks_of_a_silent_host_are_kept() -> None:
@@ -92,7 +94,7 @@ def test_the_tasks_of_a_silent_host_are_kept() -> None:
     model.settle()
     (node,) = model.store.table(objects.Node)
     signs = Signs({}, 0.0, {node.meta.id: 4.0})
-    model.apply(plan_liveness(model.store, signs, LIMITS, 4.0, model.now_unix_ms))
+    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, 4.0))
     (node,) = model.store.table(objects.Node)
     assert node.state == SILENT and "its fairwayd does not" in node.state_message
     assert all(task.status.ready for task in model.tasks())
@@ -117,12 +119,17 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
     model = ClusterModel(1)
     model.deploy(app_spec(web=service_spec(2)))
     model.settle()
-    model.apply(plan_liveness(model.store, model.heard({}, 10.0), LIMITS, 10.0, model.now_unix_ms))
+    model.apply(
+        transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), model.heard({}, 10.0), LIMITS, 10.0)
+    )
     assert {task.status.state for task in model.tasks()} == {objects.TASK_STATE_LOST}
     assert not any(task.status.ready for task in model.tasks())
     (node,) = model.store.table(objects.Node)
     assert node.state_message == "not heard of for more than 3 s"
-    assert len(plan_liveness(model.store, Signs({}, 0.0), LIMITS, 11.0, model.now_unix_ms)) == 0
+    assert (
+        len(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), Signs({}, 0.0), LIMITS, 11.0))
+        == 0
+    )
 
 
 @pytest.mark.parametrize(

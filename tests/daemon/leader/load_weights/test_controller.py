@@ -14,12 +14,14 @@ from daemon.agent.reports import Reports
 from daemon.leader.load_weights.controller import FRESH_S_MAX, Loads
 from daemon.leader.load_weights.plan import AVERAGE, HYSTERESIS, STEPS, plan_weights, step, weights
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoints
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, TaskLoad
 from runtime import cgroups
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import transaction_of
 
 BY_LOAD = objects.Balance(policy=objects.BALANCE_POLICY_LEAST_LOADED)
 
@@ -47,14 +49,14 @@ def test_least_loaded_tasks_get_more_and_a_steady_load_writes_nothing() -> None:
     model.settle()
     first, second = model.serving("web")
     loads = {first.meta.id: TaskLoad(connections=40), second.meta.id: TaskLoad(connections=10)}
-    model.apply(plan_weights(model.store, loads))
+    model.apply(transaction_of(plan_weights, Draft(model.store, 0, str), loads))
     found = {endpoint.task_id: endpoint.weight for endpoint in endpoints(model.store)}
     assert found[first.meta.id] < found[second.meta.id]
     assert found[model.serving("other")[0].meta.id] == 0
-    assert len(plan_weights(model.store, loads)) == 0
+    assert len(transaction_of(plan_weights, Draft(model.store, 0, str), loads)) == 0
     loads[first.meta.id].connections = 36
     loads[second.meta.id].connections = 11
-    assert len(plan_weights(model.store, loads)) == 0
+    assert len(transaction_of(plan_weights, Draft(model.store, 0, str), loads)) == 0
     # What hosts report of a task leaves its weight alone.
     model.unready = lambda task: task.meta.id == first.meta.id
     model.host_step()
@@ -71,7 +73,7 @@ def test_by_cpu_connections_do_not_count() -> None:
         first.meta.id: TaskLoad(connections=1, cpu_millis=900),
         second.meta.id: TaskLoad(connections=900, cpu_millis=100),
     }
-    model.apply(plan_weights(model.store, loads))
+    model.apply(transaction_of(plan_weights, Draft(model.store, 0, str), loads))
     found = {endpoint.task_id: endpoint.weight for endpoint in endpoints(model.store)}
     assert found[first.meta.id] < found[second.meta.id]
 

@@ -10,10 +10,11 @@ import trio
 import trio.testing
 
 from daemon.leader.loops import Loop, Loops
-from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, PlanNow, relevant
-from daemon.leader.orchestration.plan import Plan
+from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, relevant
+from daemon.leader.orchestration.plan import PassResult
 from daemon.leader.orchestration.sweep import Sweep
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft, Plan
 from daemon.workloads.commands.quotas import plan_set_quota
 from daemon.workloads.commands.services import plan_remove_service
 from proto import control_pb2 as control
@@ -21,6 +22,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 
 
 class ModelWriter:
@@ -37,7 +39,7 @@ class ModelWriter:
     def store(self) -> Store:
         return self.model.store
 
-    async def commit(self, plan: PlanNow, actor: str, request_id: str = "") -> tuple[Plan, int]:
+    async def commit(self, plan: Plan[PassResult], actor: str = "leader") -> PassResult:
         await trio.lowlevel.checkpoint()
         self.passes += 1
         if self.refusals:
@@ -46,12 +48,12 @@ class ModelWriter:
         if self.crashes:
             self.crashes -= 1
             raise RuntimeError("a planner is broken")
-        builder, value = plan(self.store, self.model.now_unix_ms, self.model.new_id)
+        value, builder = run_plan(plan, Draft(self.store, self.model.now_unix_ms, self.model.new_id))
         while self.meanwhile:
             self.meanwhile.pop()()
         if len(builder):
             self.model.apply(builder)
-        return value, self.store.revision
+        return value
 
 
 def run(body: Callable[[ClusterModel, ModelWriter], object], scenario: Callable[..., object]) -> None:
@@ -139,14 +141,14 @@ def test_a_pending_task_gets_the_room_of_a_removed_service_at_once(kind: objects
 
     async def scenario(model: ClusterModel, writer: ModelWriter) -> None:
         roomy = control.SetQuotaRequest(tenant="default", quota=objects.Quota(tasks=100))
-        model.apply(plan_set_quota(model.store, roomy, model.new_id)[1])
+        model.apply(transaction_of(plan_set_quota, Draft(model.store, 0, model.new_id), roomy))
         await runs_within_a_second(model, "big", 2)
         replicas = 0 if kind == objects.SERVICE_KIND_GLOBAL else 2
         model.deploy(app_spec("other", late=service_spec(replicas, kind=kind, resources=resources)))
         await trio.sleep(1)
         assert len(model.alive("late")) == 2
         assert not model.hosts("late")
-        model.apply(plan_remove_service(model.store, model.service("big")))
+        model.apply(transaction_of(plan_remove_service, Draft(model.store, 0, str), model.service("big")))
         await runs_within_a_second(model, "late", 2)
 
     run(lambda model, writer: model.deploy(app_spec(big=service_spec(2, resources=resources))), scenario)

@@ -16,6 +16,7 @@ from proto.process.fault_boundary import FaultBoundary, RoundFaultBoundary
 from raft.store import OPERATIONS_MAX
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 from tests.simulated.world.injection import break_planner
 
 
@@ -74,7 +75,11 @@ def test_a_service_with_more_tasks_than_fit_into_a_transaction_is_removed(model:
         for slot in range(first, first + 1000):
             create_task(draft, service, slot + 1)
         model.apply(builder.extend(draft.builder()))
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), model.now_unix_ms)[1])
+    model.apply(
+        transaction_of(
+            plan_remove_app, Draft(model.store, model.now_unix_ms, str), control.RemoveAppRequest(app="shop")
+        )
+    )
     model.settle()
     assert not model.tasks()
     assert not len(model.store.table(objects.App))

@@ -6,12 +6,14 @@ from typing import Any
 
 from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.orchestration.plan import plan
+from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_pass, run_plan, transaction_of
 from tests.work import counted
 
 DRAINING = objects.AVAILABILITY_DRAINING
@@ -25,14 +27,22 @@ def deployed(model: ClusterModel, **services: Any) -> ClusterModel:
 
 
 def scale(model: ClusterModel, service: str, replicas: int) -> None:
-    model.apply(plan_scale(model.store, model.service(service), replicas)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service(service), replicas))
 
 
 def take_down(model: ClusterModel, name: str) -> None:
     node = model.store.table(objects.Node).unique("name", name)
     assert node is not None
     others = {one.meta.id: 100.0 for one in model.store.table(objects.Node) if one is not node}
-    model.apply(plan_liveness(model.store, model.heard(others, 100.0), Limits(3.0, 10.0), 100.0, model.now_unix_ms))
+    model.apply(
+        transaction_of(
+            plan_liveness,
+            Draft(model.store, model.now_unix_ms, str),
+            model.heard(others, 100.0),
+            Limits(3.0, 10.0),
+            100.0,
+        )
+    )
 
 
 def test_one_pass_after_a_deploy_assigns_every_task_and_the_next_has_nothing_to_do() -> None:
@@ -52,7 +62,7 @@ def test_one_pass_after_a_deploy_assigns_every_task_and_the_next_has_nothing_to_
 def test_fifty_tasks_on_one_node_are_planned_with_little_work_in_one_transaction() -> None:
     model = deployed(ClusterModel(1), web=service_spec(50))
     with counted() as work:
-        planned = plan(model.store, model.now_unix_ms, model.new_id)
+        planned = run_pass(plan, Draft(model.store, model.now_unix_ms, model.new_id))
     assert len(planned.builder) == 100
     assert work.lines < 150_000  # about 50,000
 
@@ -258,8 +268,10 @@ def test_a_removed_app_leaves_no_task_lease_or_network_and_its_volumes_only_if_n
     for volumes in (False, True):
         model = deployed(ClusterModel(), db=with_volume(service_spec(), "data"), web=service_spec(3))
         model.settle()
-        names, builder = plan_remove_app(
-            model.store, control.RemoveAppRequest(app="shop", volumes=volumes), model.now_unix_ms
+        names, builder = run_plan(
+            plan_remove_app,
+            Draft(model.store, model.now_unix_ms, str),
+            control.RemoveAppRequest(app="shop", volumes=volumes),
         )
         model.apply(builder)
         assert names == ["db", "web"]
@@ -273,11 +285,15 @@ def test_removing_an_app_does_not_wait_for_a_host_that_is_down() -> None:
     model = deployed(ClusterModel(), web=service_spec(3))
     model.settle()
     take_down(model, "host-3")
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
     model.settle()
     assert len(model.store.table(objects.Service)) == 0
     assert len(model.tasks()) == 1
-    model.apply(plan_remove_node(model.store, control.RemoveNodeRequest(node="host-3", force=True))[1])
+    model.apply(
+        transaction_of(
+            plan_remove_node, Draft(model.store, 0, str), control.RemoveNodeRequest(node="host-3", force=True)
+        )
+    )
     model.settle()
     assert len(model.tasks()) == 0
     assert len(model.store.table(objects.Lease)) == 0
@@ -286,7 +302,7 @@ def test_removing_an_app_does_not_wait_for_a_host_that_is_down() -> None:
 def test_what_is_deployed_again_while_it_is_being_removed_comes_back() -> None:
     model = deployed(ClusterModel(), web=service_spec(2))
     model.settle()
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
     model.plan()
     assert model.alive() == []
     model.deploy(app_spec(web=service_spec(2)))

@@ -13,7 +13,7 @@ from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.orchestration import sweep as sweeping
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.leader.orchestration.plan import Plan, plan
+from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.sweep import Sweep
 from daemon.leader.orchestration.work_queue import Agenda
 from daemon.node.errors import Refused
@@ -27,6 +27,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import Pass, run_pass, transaction_of
 from tests.tiers import scaled
 from tests.work import counted
 
@@ -104,11 +105,15 @@ class Operator:
 
     def scale(self) -> None:
         if services := list(self.model.store.table(objects.Service)):
-            self.model.apply(plan_scale(self.model.store, self.draw.choice(services), self.draw.randint(0, 6))[1])
+            self.model.apply(
+                transaction_of(
+                    plan_scale, Draft(self.model.store, 0, str), self.draw.choice(services), self.draw.randint(0, 6)
+                )
+            )
 
     def remove(self) -> None:
         request = control.RemoveAppRequest(app="blog", volumes=self.draw.random() < 0.5)
-        self.model.apply(plan_remove_app(self.model.store, request, self.model.now_unix_ms)[1])
+        self.model.apply(transaction_of(plan_remove_app, Draft(self.model.store, self.model.now_unix_ms, str), request))
 
     def cordon(self) -> None:
         states = [objects.AVAILABILITY_ACTIVE] * 2 + [objects.AVAILABILITY_DRAINING, objects.AVAILABILITY_CORDONED]
@@ -119,14 +124,22 @@ class Operator:
 
     def quota(self) -> None:
         request = control.SetQuotaRequest(tenant="default", quota=objects.Quota(tasks=self.draw.randint(4, 30)))
-        self.model.apply(plan_set_quota(self.model.store, request, self.model.new_id)[1])
+        self.model.apply(transaction_of(plan_set_quota, Draft(self.model.store, 0, self.model.new_id), request))
 
     def cut(self) -> None:
         """Or brings back."""
         model = self.model
         self._down = set() if self._down else {self._host()}
         heard = {node.meta.id: 100.0 for node in model.store.table(objects.Node) if node.meta.name not in self._down}
-        model.apply(plan_liveness(model.store, model.heard(heard, 100.0), Limits(3.0, 10.0), 100.0, model.now_unix_ms))
+        model.apply(
+            transaction_of(
+                plan_liveness,
+                Draft(model.store, model.now_unix_ms, str),
+                model.heard(heard, 100.0),
+                Limits(3.0, 10.0),
+                100.0,
+            )
+        )
 
     def join(self) -> None:
         self._joined = number = self._joined + 1
@@ -140,7 +153,7 @@ class Operator:
     def leave(self) -> None:
         if len(self.model.store.table(objects.Node)) > 3:
             request = control.RemoveNodeRequest(node=self._host(), force=True)
-            self.model.apply(plan_remove_node(self.model.store, request)[1])
+            self.model.apply(transaction_of(plan_remove_node, Draft(self.model.store, 0, str), request))
 
     def fail(self) -> None:
         self.model.fails = lambda _: self.draw.random() < 0.2
@@ -158,8 +171,8 @@ class Operator:
         return self.draw.choice(sorted(node.meta.name for node in self.model.store.table(objects.Node)))
 
 
-def one_pass(model: ClusterModel, agenda: Agenda, commits: bool = True) -> Plan:
-    planned = agenda.plan(model.now_unix_ms, model.new_id)
+def one_pass(model: ClusterModel, agenda: Agenda, commits: bool = True) -> Pass:
+    planned = run_pass(agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
     if commits:
         model.apply(planned.builder)
         agenda.committed(planned)
@@ -226,7 +239,10 @@ def test_small_slices_and_failed_commits_leave_no_work(seed: int, monkeypatch: p
             if not (one_pass(model, agenda).builder or agenda.in_round or agenda.due(model.now_unix_ms).services):
                 break
         monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 1000)
-        assert list(plan(model.store, model.now_unix_ms, model.new_id).builder.changes(model.store.get)) == []
+        assert (
+            list(run_pass(plan, Draft(model.store, model.now_unix_ms, model.new_id)).builder.changes(model.store.get))
+            == []
+        )
         monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 12)
         model.now_unix_ms += 1_100
 
@@ -293,7 +309,7 @@ def test_more_jobs_than_a_pass_may_change_hold_up_nothing(monkeypatch: pytest.Mo
     model.plan()
     monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 10)
     model.deploy(app_spec(web=service_spec()))
-    assert len(plan(model.store, model.now_unix_ms, model.new_id).builder) >= 2
+    assert len(run_pass(plan, Draft(model.store, model.now_unix_ms, model.new_id)).builder) >= 2
 
 
 def test_a_restart_does_not_wait_for_a_long_round() -> None:
@@ -336,7 +352,7 @@ def lines_for(model: ClusterModel, change: Callable[[ClusterModel], object]) -> 
     lines = 0
     for _ in range(5):
         with counted() as work:
-            planned = model.agenda.plan(model.now_unix_ms, model.new_id)
+            planned = run_pass(model.agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
         model.apply(planned.builder)
         model.agenda.committed(planned)
         lines += work.lines
@@ -361,7 +377,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_cluster() -> None:
 
 def lines_of_a_pass(model: ClusterModel) -> int:
     with counted() as work:
-        planned = model.agenda.plan(model.now_unix_ms, model.new_id)
+        planned = run_pass(model.agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
     model.apply(planned.builder)
     model.agenda.committed(planned)
     return work.lines

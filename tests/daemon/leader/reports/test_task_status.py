@@ -6,6 +6,7 @@ import pytest
 
 from daemon.leader.reports.task_status import StatusMerge, merge_status
 from daemon.monitoring.events.plan import events_of
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
@@ -59,9 +60,9 @@ def test_the_same_report_again_is_no_transaction() -> None:
     report = TaskReport(task_id=task.meta.id, status=objects.TaskStatus(state=RUNNING, ready=True))
     for expected in (1, 0):
         model.now_unix_ms += 10
-        merge = StatusMerge(model.store, model.now_unix_ms)
+        merge = StatusMerge(Draft(model.store, model.now_unix_ms, str))
         merge.add(task.node_id, [report])
-        builder = merge.builder()
+        builder = merge.draft.builder()
         assert len(builder) == expected
         if expected:
             model.apply(builder)
@@ -70,25 +71,25 @@ def test_the_same_report_again_is_no_transaction() -> None:
 def test_reports_of_unknown_tasks_and_of_other_hosts_are_ignored() -> None:
     model, task = one_task()
     other = next(node.meta.id for node in model.store.table(objects.Node) if node.meta.id != task.node_id)
-    merge = StatusMerge(model.store, 1)
+    merge = StatusMerge(Draft(model.store, 1, str))
     merge.add(other, [TaskReport(task_id=task.meta.id, status=objects.TaskStatus(state=FAILED), gone=True)])
     merge.add(task.node_id, [TaskReport(task_id="nobody", status=objects.TaskStatus(state=RUNNING))])
-    assert len(merge.builder()) == 0
+    assert len(merge.draft.builder()) == 0
 
 
 def test_gone_frees_the_address_even_without_an_end_and_only_once() -> None:
     model, task = one_task()
-    merge = StatusMerge(model.store, 7)
+    merge = StatusMerge(Draft(model.store, 7, str))
     merge.add(task.node_id, [TaskReport(task_id=task.meta.id, status=objects.TaskStatus(state=RUNNING))])
     merge.add(task.node_id, [TaskReport(task_id=task.meta.id, status=objects.TaskStatus(state=RUNNING), gone=True)])
-    model.apply(merge.builder())
+    model.apply(merge.draft.builder())
     (after,) = model.tasks()
     assert after.status.state == FAILED
     assert after.address == ""
     assert model.store.table(objects.Lease).unique("name", f"address/{task.address}") is None
-    merge = StatusMerge(model.store, 8)
+    merge = StatusMerge(Draft(model.store, 8, str))
     merge.add(task.node_id, [TaskReport(task_id=task.meta.id, gone=True)])
-    assert len(merge.builder()) == 0
+    assert len(merge.draft.builder()) == 0
 
 
 def test_events_tell_the_story_of_a_task() -> None:

@@ -6,10 +6,12 @@ from daemon.monitoring.alerts import plan as alerts_plan
 from daemon.monitoring.alerts.log_lines import shown_line
 from daemon.monitoring.alerts.plan import Durations, Look, plan_alerts
 from daemon.monitoring.alerts.problems import Problem
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from spec.alerts import BELOW_REPLICAS, HOST_DOWN, JOB_FAILED
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 
 class Leader:
@@ -24,7 +26,7 @@ class Leader:
             self.now_s, self.clock_ms = self.now_s + 5, self.clock_ms + 5000
             self.durations.note(found, store.table(Alert), self.now_s, self.clock_ms)
             look = Look(found, self.durations, self.now_s)
-            if builder := plan_alerts(store, look, {}, self.clock_ms, self.model.new_id):
+            if builder := transaction_of(plan_alerts, Draft(store, self.clock_ms, self.model.new_id), look, {}):
                 self.model.apply(builder)
                 self.writes += 1
         return [each.state for each in store.table(Alert)]

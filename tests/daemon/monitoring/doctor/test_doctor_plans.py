@@ -15,6 +15,7 @@ from daemon.monitoring.doctor.findings.host import HostFacts, drift_in_words, ho
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import Neighbours
 from daemon.node.metrics import LABEL_SETS_MAX, Registry
+from daemon.state.draft import Draft
 from net.differences import DEVICE, Difference
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftMemberView, RaftStatusReply
@@ -22,6 +23,7 @@ from proto.doctor_pb2 import FINDING_LEVEL_ERROR, FINDING_LEVEL_WARNING, Examine
 from proto.host_pb2 import HostReport
 from proto.webhooks_pb2 import Webhook
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 GIB = 1 << 30
 DAY_MS = 86_400_000
@@ -360,7 +362,7 @@ def test_only_changes_of_conditions_are_written() -> None:
 
     def report(*conditions: objects.NodeCondition, changed: bool = True) -> int:
         reported = HostReport(conditions=conditions, conditions_changed=changed)
-        builder = plan_reports(model.store, [("node-host-1", reported)], model.now_unix_ms)
+        builder = transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [("node-host-1", reported)])
         if len(builder):
             model.apply(builder)
         return len(builder)

@@ -12,12 +12,14 @@ from daemon.monitoring.webhooks.answer import Answer
 from daemon.monitoring.webhooks.delivery import deliver
 from daemon.monitoring.webhooks.message import Message
 from daemon.server.api.control.objects import ControlObjects
+from daemon.state.draft import Draft, Plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan, transaction_of
 
 
 class Writer:
@@ -27,11 +29,11 @@ class Writer:
         self.model = model
         self.store = model.store
 
-    async def commit(self, plan: Any, actor: str) -> tuple[Any, int]:
-        builder, value = plan(self.store, self.model.now_unix_ms, self.model.new_id)
+    async def commit(self, plan: Plan[Any], actor: str = "leader") -> Any:
+        value, builder = run_plan(plan, Draft(self.store, self.model.now_unix_ms, self.model.new_id))
         if len(builder):
             self.model.apply(builder)
-        return value, self.store.revision
+        return value
 
 
 def voter(model: ClusterModel) -> Any:
@@ -43,7 +45,7 @@ def voter(model: ClusterModel) -> Any:
         leading=lambda: leading,
         tenant="default",
         is_for_tenant=False,
-        change=lambda plan: leading.writer.commit(lambda store, *_: (plan(store), None), "test"),
+        commit=lambda plan: leading.writer.commit(plan, "test"),
     )
 
 
@@ -80,13 +82,13 @@ class Leader:
         self.record()
 
     def record(self) -> None:
-        while builder := plan_notices(self.store, self.model.now_unix_ms):
+        while builder := transaction_of(plan_notices, Draft(self.store, self.model.now_unix_ms, str)):
             self.model.apply(builder)
 
     def take(self, webhook: Webhook, repeat: bool = False) -> list[Message]:
         """What is due, which counts as sent from now on."""
         messages = list(due(self.store, webhook, self.model.now_unix_ms, repeat).messages)
         for message in messages:
-            if builder := plan_taken(self.store, webhook, message, self.model.now_unix_ms):
+            if builder := transaction_of(plan_taken, Draft(self.store, self.model.now_unix_ms, str), webhook, message):
                 self.model.apply(builder)
         return messages

@@ -12,12 +12,14 @@ from daemon.network.policies.evaluation import answer_test
 from daemon.network.policies.listing import add_counts, policy_views
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
+from daemon.state.draft import Draft
 from daemon.workloads.commands.policies import plan_apply_policies, plan_remove_policy
 from net.policy import Selector
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import PolicyCount, PolicyDenial, ReadPolicyCountsReply
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 
 Action = control.PolicyChange
 WEB = objects.PolicyPeer(services=objects.PolicySelector(app="shop", service="web"))
@@ -48,7 +50,7 @@ def model() -> ClusterModel:
 
 def apply(model: ClusterModel, *policies: objects.Policy) -> control.ApplyPoliciesReply:
     request = control.ApplyPoliciesRequest(policies=policies)
-    reply, builder = plan_apply_policies(model.store, request, model.new_id)
+    reply, builder = run_plan(plan_apply_policies, Draft(model.store, 0, model.new_id), request)
     model.apply(builder)
     return reply
 
@@ -67,11 +69,11 @@ def test_applying_creates_replaces_and_leaves_alone(model: ClusterModel) -> None
     assert model.store.revision == before
     [change] = apply(model, policy("db", DB, dry_run=True)).changes
     assert change.action == Action.UPDATE
-    removed, builder = plan_remove_policy(model.store, "default/db")
+    removed, builder = run_plan(plan_remove_policy, Draft(model.store, 0, str), "default/db")
     model.apply(builder)
     assert removed.meta.name == "db"
     with pytest.raises(Refused, match="there is no policy 'db'"):
-        plan_remove_policy(model.store, "db")
+        run_plan(plan_remove_policy, Draft(model.store, 0, str), "db")
 
 
 @pytest.mark.parametrize(
@@ -91,7 +93,9 @@ def test_applying_creates_replaces_and_leaves_alone(model: ClusterModel) -> None
 )
 def test_what_makes_no_sense_is_refused(model: ClusterModel, wrong: objects.Policy, refusal: str) -> None:
     with pytest.raises(Refused, match=refusal):
-        plan_apply_policies(model.store, control.ApplyPoliciesRequest(policies=[wrong]), model.new_id)
+        run_plan(
+            plan_apply_policies, Draft(model.store, 0, model.new_id), control.ApplyPoliciesRequest(policies=[wrong])
+        )
 
 
 def test_the_test_names_the_rule_that_decides(model: ClusterModel) -> None:
@@ -143,7 +147,7 @@ def test_hosts_are_told_of_policies_labels_and_closed_networks(model: ClusterMod
     assert [each.selects for each in found.policies] == [Selector("default", "shop", "db")]
     assert all(task.service_id for task in found.tasks)
     done = len(model.batches)
-    model.apply(plan_remove_policy(model.store, "db")[1])
+    model.apply(transaction_of(plan_remove_policy, Draft(model.store, 0, str), "db"))
     for batch in model.batches[done:]:
         view.apply(states.advance(batch).common)
     assert (found := network.desired(view)) is not None and not found.policies
@@ -166,7 +170,7 @@ def test_a_policy_in_an_apps_file_is_its_own_and_replaces_no_task(model: Cluster
     assert view.service == "shop/db"
     assert view.policy.ingress.rules[0].peers[0].services.app == "shop"
     with pytest.raises(Refused, match="in the Compose file"):
-        plan_remove_policy(model.store, "shop/db")
+        run_plan(plan_remove_policy, Draft(model.store, 0, str), "shop/db")
 
 
 def test_what_hosts_counted_is_summed_and_named(model: ClusterModel) -> None:
@@ -188,4 +192,4 @@ def test_new_ids_are_only_taken_where_something_is_new(model: ClusterModel) -> N
 
     make: Callable[[], str] = refuse
     apply(model, ONLY_WEB)
-    plan_apply_policies(model.store, control.ApplyPoliciesRequest(policies=[ONLY_WEB]), make)
+    run_plan(plan_apply_policies, Draft(model.store, 0, make), control.ApplyPoliciesRequest(policies=[ONLY_WEB]))

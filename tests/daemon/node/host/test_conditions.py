@@ -34,9 +34,11 @@ from daemon.node.host.conditions import (
 )
 from daemon.node.host.facts import stalled, write_error
 from daemon.node.host.system import System
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 
 def kinds(readings: Readings, *holding: str) -> list[str]:
@@ -202,7 +204,7 @@ def relieve(model: ClusterModel, seconds: int) -> list[int]:
     serving = Counter(task.service for task in model.serving())
     at_once = []
     for _ in range(seconds):
-        builder = plan_relief(model.store, model.now_unix_ms, model.new_id)
+        builder = transaction_of(plan_relief, Draft(model.store, model.now_unix_ms, model.new_id))
         if len(builder):
             model.apply(builder)
         model.plan()

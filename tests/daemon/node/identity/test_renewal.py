@@ -9,6 +9,7 @@ import pytest
 import trio
 import trio.testing
 
+from daemon.leader.node_certificates import sign_renewal
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import validity_unix_ms
 from daemon.node.identity.identity import Identity
@@ -20,14 +21,15 @@ from daemon.node.identity.renewal_plan import (
     Urgency,
     renewal_due_unix_ms,
     retry_wait_ms,
-    sign_renewal,
     urgency,
 )
 from daemon.node.identity.tls import NodeTls
+from daemon.state.draft import Draft
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.node.identity.handshakes import serial_shown, within_deadline
+from tests.daemon.plans import run_plan
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
 DAY_MS = 86_400_000
@@ -36,7 +38,9 @@ DAY_MS = 86_400_000
 def sign(cluster: SmallCluster, request: host_pb2.RenewCertificateRequest, now: int) -> host_pb2.RenewCertificateReply:
     """The leader's part, without the commit."""
     identity = cluster.identity
-    return sign_renewal(cluster.store, identity.cluster_key, identity.node_id, request.request_pem, now)[1]
+    return run_plan(
+        sign_renewal, Draft(cluster.store, now, str), identity.cluster_key, identity.node_id, request.request_pem
+    )[0]
 
 
 @pytest.mark.parametrize(("jitter", "due"), [(0.0, 60), (1.0, 64.5), (0.5, 62.25)])
@@ -135,7 +139,7 @@ def test_whose_renewal_is_signed(tmp_path: Path) -> None:
     cluster = SmallCluster(tmp_path)
     identity, now = cluster.identity, now_unix_ms()
     key, own = identity.cluster_key, certificate_request_pem(identity.key)
-    builder, reply = sign_renewal(cluster.store, key, identity.node_id, own, now + DAY_MS)
+    reply, builder = run_plan(sign_renewal, Draft(cluster.store, now + DAY_MS, str), key, identity.node_id, own)
     assert reply.ca_certificate_pem == identity.ca_pem
     before = cluster.store.get(objects.Node, identity.node_id)
     cluster.apply(builder.build("q" * 26, "test", now))
@@ -152,9 +156,9 @@ def test_whose_renewal_is_signed(tmp_path: Path) -> None:
         ("0" * 26, own, "was removed"),
     ]:
         with pytest.raises(Refused, match=words):
-            sign_renewal(cluster.store, key, node_id, request_pem, now)
+            run_plan(sign_renewal, Draft(cluster.store, now, str), key, node_id, request_pem)
     with pytest.raises(Refused, match="only voters sign"):
-        sign_renewal(cluster.store, None, identity.node_id, own, now)
+        run_plan(sign_renewal, Draft(cluster.store, now, str), None, identity.node_id, own)
     cluster.apply(TransactionBuilder().delete(stored).build("r" * 26, "test", now))
     with pytest.raises(Refused, match="was removed"):
-        sign_renewal(cluster.store, key, identity.node_id, own, now)
+        run_plan(sign_renewal, Draft(cluster.store, now, str), key, identity.node_id, own)

@@ -6,12 +6,14 @@ from typing import Any
 
 from daemon.node.identity import keys, tokens
 from daemon.operations.join.plan import plan_join
+from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
 from net.addresses import tunnel_mac
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import run_plan
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
 EXPIRES = 1_900_000_000_000
@@ -35,16 +37,17 @@ def asking(token: str, **changes: Any) -> host_pb2.JoinRequest:
 def plan(
     cluster: SmallCluster, request: host_pb2.JoinRequest, key: keys.PublicKey, now: int | None = None
 ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
-    return plan_join(
-        cluster.store,
+    reply, builder = run_plan(
+        plan_join,
+        Draft(cluster.store, now if now is not None else now_unix_ms(), str),
         request,
         key,
-        now if now is not None else now_unix_ms(),
         LeasePool(cluster.store),
         tunnel_mac,
         lambda _: (b"signed", EXPIRES),
         b"k" * 32,
     )
+    return builder, reply
 
 
 def change_token(cluster: SmallCluster, text: str, changes: objects.JoinToken) -> None:

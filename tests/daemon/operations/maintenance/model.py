@@ -17,6 +17,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, ProgramStatus, S
 from raft.features import FEATURE_LEVEL
 from spec.maintenance.runs import step_of, step_text
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 READY, DOWN = objects.NODE_STATE_READY, objects.NODE_STATE_DOWN
 
@@ -67,7 +68,7 @@ class Maintained(ClusterModel):
 
     def set_availability(self, host: str, word: str, reason: str = "") -> None:
         request = control.UpdateNodeRequest(node=host, availability=f"AVAILABILITY_{word.upper()}", reason=reason)
-        if len(builder := plan_update_node(self.store, request, "bob", self.now_unix_ms)[1]):
+        if len(builder := transaction_of(plan_update_node, Draft(self.store, self.now_unix_ms, str), request, "bob")):
             self.apply(builder)
 
     def maintain(self) -> None:

@@ -14,6 +14,7 @@ from daemon.operations.maintenance import steps
 from daemon.operations.maintenance.forecast import Forecast, Forecaster
 from daemon.operations.maintenance.plan import in_progress
 from daemon.operations.maintenance.runs import chosen_nodes, open_runs
+from daemon.state.draft import Draft
 from daemon.state.tasks import alive, gone
 from daemon.workloads.commands.rebalance import plan_rebalance
 from proto import control_pb2 as control
@@ -22,6 +23,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep
 from spec.maintenance.runs import step_text
 from tests.daemon.cluster_model import GIB, app_spec, service_spec, with_volume
 from tests.daemon.operations.maintenance.model import DOWN, READY, Maintained
+from tests.daemon.plans import transaction_of
 from tests.tiers import scaled
 
 DONE, PAUSED = Maintenance.STATE_DONE, Maintenance.STATE_PAUSED
@@ -316,11 +318,19 @@ def test_overlapping_drains_runs_and_rebalances_keep_every_budget(seed: int) -> 
         model.set_availability(chance.choice(hosts), "draining")
 
     def rebalance() -> None:
-        if len(builder := plan_rebalance(model.store, control.RebalanceRequest(), model.now_unix_ms, model.new_id)[1]):
+        if len(
+            builder := transaction_of(
+                plan_rebalance, Draft(model.store, model.now_unix_ms, model.new_id), control.RebalanceRequest()
+            )
+        ):
             model.apply(builder)
 
     def move() -> None:
-        if len(builder := plan_rebalancing(model.store, model.now_unix_ms, model.new_id, Round(), bool).builder):
+        if len(
+            builder := transaction_of(
+                plan_rebalancing, Draft(model.store, model.now_unix_ms, model.new_id), Round(), bool
+            )
+        ):
             model.apply(builder)
 
     def holds() -> None:

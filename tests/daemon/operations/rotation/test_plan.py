@@ -14,6 +14,7 @@ from daemon.node.identity.certificates import CertificateAuthority
 from daemon.node.identity.key_wrapping import cluster_key_for
 from daemon.node.ids import new_id
 from daemon.operations.rotation.plan import is_running, plan_next_phase, plan_start
+from daemon.state.draft import Draft
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.formats.authorities import AUTHORITIES_MAX, endorse, fingerprints, verified
@@ -21,6 +22,7 @@ from proto.http_pb2 import Certificate
 from proto.rotation_pb2 import StartRotationRequest
 from raft.features import ACCESS_LEVEL
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import transaction_of
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
 
@@ -32,9 +34,14 @@ def rotate(cluster: SmallCluster, **fields: object) -> bytes:
     """Returns the fingerprint of the CA before."""
     store, identity = cluster.store, cluster.identity
     (before,) = fingerprints(cluster_of(store).ca_certificate_pem)
-    apply(cluster, plan_start(store, identity, StartRotationRequest(ca=True, **fields), "", now_unix_ms(), new_id)[1])
+    apply(
+        cluster,
+        transaction_of(
+            plan_start, Draft(store, now_unix_ms(), new_id), identity, StartRotationRequest(ca=True, **fields), ""
+        ),
+    )
     while is_running(cluster_of(store).rotation):
-        apply(cluster, plan_next_phase(store, identity, now_unix_ms(), new_id))
+        apply(cluster, transaction_of(plan_next_phase, Draft(store, now_unix_ms(), new_id), identity))
         identity.use_cluster_key(cluster_key_for(store, identity))
     return before
 

@@ -14,6 +14,7 @@ from daemon.node.errors import Refused
 from daemon.operations.maintenance.safety import Consensus, host_obstacles
 from daemon.operations.upgrade.admission import admit_package
 from daemon.operations.upgrade.health import problem
+from daemon.state.draft import Draft
 from daemon.state.images import unneeded
 from proto import objects_pb2 as objects
 from proto.control_pb2 import LocalStatusReply as Status
@@ -23,6 +24,7 @@ from proto.nodes_pb2 import DaemonLife
 from proto.packages_pb2 import FairwayPackage, Signer
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import transaction_of
 
 KEY, DIGEST = Ed25519PrivateKey.generate(), "a" * 64
 META = objects.Meta(id="x", name="x")
@@ -101,7 +103,9 @@ def test_a_host_has_time_to_go_back(upgrading: bool, silent_s: float, kernel_ans
     model = ClusterModel(1)
     report(model, DaemonLife(upgrading=upgrading, stop=DaemonLife.STOP_DAEMON))
     signs = Signs({}, 0.0, {node_of(model).meta.id: silent_s}) if kernel_answers else model.heard({}, silent_s)
-    model.apply(plan_liveness(model.store, signs, Limits(3, 10), silent_s, model.now_unix_ms))
+    model.apply(
+        transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, Limits(3, 10), silent_s)
+    )
     assert node_of(model).state == state
 
 
@@ -116,8 +120,10 @@ def test_the_level_waits_for_the_end_of_a_trial(upgrading: bool) -> None:
 def test_a_shutdown_drains_until_the_host_is_back(before: int) -> None:
     model = ClusterModel(1)
     report(model, DaemonLife(stop=DaemonLife.STOP_HOST_DRAINED), availability=before)
-    model.apply(plan_shutdowns(model.store, 1))
-    assert node_of(model).availability == objects.AVAILABILITY_DRAINING and not len(plan_shutdowns(model.store, 2))
+    model.apply(transaction_of(plan_shutdowns, Draft(model.store, 1, str)))
+    assert node_of(model).availability == objects.AVAILABILITY_DRAINING and not len(
+        transaction_of(plan_shutdowns, Draft(model.store, 2, str))
+    )
     report(model, DaemonLife())
-    model.apply(plan_shutdowns(model.store, 3))
+    model.apply(transaction_of(plan_shutdowns, Draft(model.store, 3, str)))
     assert node_of(model).availability == before

@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.services import plan_scale
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan
 
 
 def everywhere(version: int = 1, **fields: Any) -> objects.ServiceSpec:
@@ -133,4 +135,4 @@ def test_a_replicated_service_becomes_global_and_back() -> None:
 def test_it_cannot_be_scaled() -> None:
     model = deployed(everywhere())
     with pytest.raises(Refused, match="cannot be scaled: the number of its tasks is determined by the hosts"):
-        plan_scale(model.store, model.service("agent"), 2)
+        run_plan(plan_scale, Draft(model.store, 0, str), model.service("agent"), 2)

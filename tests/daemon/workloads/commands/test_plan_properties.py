@@ -10,12 +10,14 @@ from hypothesis import strategies as st
 
 from daemon.node.errors import Refused
 from daemon.node.host.conditions import BARRING
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.quotas import plan_set_quota
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
+from tests.daemon.plans import transaction_of
 from tests.tiers import scaled
 
 CARD = "acme.example/card"
@@ -104,7 +106,7 @@ def change(model: ClusterModel, operation: str, app: str, number: int, drawn: Dr
                 return None  # never to be carried out, whatever hosts there are
         case "quota":
             request = control.SetQuotaRequest(tenant="default", quota=objects.Quota(tasks=2 + number))
-            model.apply(plan_set_quota(model.store, request, model.new_id)[1])
+            model.apply(transaction_of(plan_set_quota, Draft(model.store, 0, model.new_id), request))
             return 2 + number
         case "down" | "up":
             model.change_node(host, state=objects.NODE_STATE_DOWN if operation == "down" else objects.NODE_STATE_READY)
@@ -231,7 +233,7 @@ def test_what_waits_is_placed_when_its_reasons_are_removed(operations: list[tupl
             each.tasks_max = 0 if each.kind == CARD else 100
         model.apply(TransactionBuilder().update(node))
     request = control.SetQuotaRequest(tenant="default", quota=objects.Quota(tasks=1_000))
-    model.apply(plan_set_quota(model.store, request, model.new_id)[1])
+    model.apply(transaction_of(plan_set_quota, Draft(model.store, 0, model.new_id), request))
     model.settle()
     left = [task for task in model.alive() if task.app == keep and not task.node_id]
     # Ports of hosts are the one thing of which there is no more.

@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
 from daemon.workloads.commands.address_pools import plan_grow_pools
 from proto import objects_pb2 as objects
@@ -14,6 +15,7 @@ from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
 from proto.nodes_pb2 import HostRoute
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 
 
 def model_with(level: int = 7, **settings: object) -> ClusterModel:
@@ -27,7 +29,9 @@ def model_with(level: int = 7, **settings: object) -> ClusterModel:
 
 def grow(model: ClusterModel, route: str = "192.0.2.0/24", **request: object) -> GrowPoolsReply:
     reached = {node.meta.id: [HostRoute(cidr=route, device="vpn0")] for node in model.store.table(objects.Node)}
-    builder, reply = plan_grow_pools(model.store, GrowPoolsRequest(**request), reached if route else {})
+    reply, builder = run_plan(
+        plan_grow_pools, Draft(model.store, 0, str), GrowPoolsRequest(**request), reached if route else {}
+    )
     if len(builder):
         model.apply(builder)
     return reply

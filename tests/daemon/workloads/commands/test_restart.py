@@ -9,15 +9,17 @@ import pytest
 from daemon.node.errors import Refused
 from daemon.server.api.control.task_access import what_follows
 from daemon.server.api.inspect import inspect
+from daemon.state.draft import Draft
 from daemon.workloads.commands.restart import RESTARTED, plan_restart
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan
 
 
 def restart(model: ClusterModel, target: str) -> control.RestartReply:
-    reply, builder = plan_restart(model.store, target, model.now_unix_ms)
+    reply, builder = run_plan(plan_restart, Draft(model.store, model.now_unix_ms, str), target)
     model.apply(builder)
     return reply
 
@@ -128,7 +130,7 @@ def test_who_depends_with_restart_is_replaced_too() -> None:
     changes = {each.service: list(each.reasons) for each in model.deploy(app("web:2")).changes}
     assert changes["web"] == ["restarted with db, which it depends on"] and not changes["worker"]
     assert not any(each.reasons for each in model.deploy(app("web:2")).changes)
-    reply, builder = plan_restart(model.store, "db", model.now_unix_ms)
+    reply, builder = run_plan(plan_restart, Draft(model.store, model.now_unix_ms, str), "db")
     assert reply.message.endswith("its tasks are replaced, and those of web")
     model.apply(builder)
     assert {each: model.service(each).generation for each in ("db", "web", "worker")} == {

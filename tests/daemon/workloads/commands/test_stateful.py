@@ -7,10 +7,12 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.services import plan_remove_service, plan_scale
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 STEPS_MAX = 80
 
@@ -111,9 +113,9 @@ def test_a_version_that_never_gets_ready_is_repaired_by_the_next_deploy() -> Non
 def test_scaling_down_and_removing_stop_the_last_slot_first() -> None:
     model = deployed(stateful(4))
     model.settle()
-    model.apply(plan_scale(model.store, model.service("db"), 2)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("db"), 2))
     assert leaving(model) == [4, 3]
-    model.apply(plan_remove_service(model.store, model.service("db")))
+    model.apply(transaction_of(plan_remove_service, Draft(model.store, 0, str), model.service("db")))
     assert leaving(model) == [2, 1]
     assert not model.tasks()
 
@@ -189,7 +191,7 @@ def test_whatever_happens_no_slot_has_two_holders(data: st.DataObject) -> None:
                 model.deploy(app_spec(db=stateful(version=version), volumes=["data"]))
             case "scale":
                 replicas = data.draw(st.integers(1, 4))
-                model.apply(plan_scale(model.store, model.service("db"), replicas)[1])
+                model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("db"), replicas))
         step(model)
     model.change_node("host-2", state=objects.NODE_STATE_READY)
     model.change_node("host-3", availability=objects.AVAILABILITY_ACTIVE)

@@ -5,15 +5,17 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.workloads.commands.volume_import import plan_import
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan
 
 
 def bring(model: ClusterModel, volume: str, node: str = "") -> objects.Volume:
     target = VolumeTarget(app="shop", volume=volume, node=node)
-    found, builder = plan_import(model.store, target, model.now_unix_ms, lambda: f"volume-{volume}")
+    found, builder = run_plan(plan_import, Draft(model.store, model.now_unix_ms, lambda: f"volume-{volume}"), target)
     model.apply(builder)
     return found
 

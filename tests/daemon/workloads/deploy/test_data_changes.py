@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.state.data_changes import service_data_warnings
+from daemon.state.draft import Draft
 from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
 from daemon.workloads.commands.standalone import plan_create_part
@@ -13,6 +14,7 @@ from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 
 STATEFUL, GLOBAL = {"stateful": {"unordered": True}}, {"kind": objects.SERVICE_KIND_GLOBAL, "replicas": 0}
 NFS = {"type": "nfs", "o": "addr=192.0.2.9", "device": ":/films"}
@@ -35,7 +37,9 @@ def running(first):
     cluster.permissions.add(kind="KIND_MOUNT", value="/srv")
     cluster.permissions.add(kind="KIND_MOUNT", value="nfs://192.0.2.9/films")
     model.apply(TransactionBuilder().update(cluster))
-    model.apply(plan_create_part(model.store, "default", StandalonePart(name="photos"), 0, model.new_id)[1])
+    model.apply(
+        transaction_of(plan_create_part, Draft(model.store, 0, model.new_id), "default", StandalonePart(name="photos"))
+    )
     model.deploy(first)
     model.settle()
     return model
@@ -113,7 +117,7 @@ def test_nothing_is_said_if_the_data_stay_the_same(before, after):
 )
 def test_a_file_that_changed_while_the_app_was_down(before, after, names):
     model = running(before)
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
     model.settle()
     words = "service db: /data gets volume {}, which starts empty; no service mounts the data in volume {}"
     assert said(model.deploy(after)) == words.format(*names)
@@ -124,7 +128,7 @@ def test_an_app_under_another_name(down, folder, told):
     model, renamed = running(app()), app()
     model.deploy(app(), objects.Origin(folders=["here"]))
     if down:
-        model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+        model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
         model.settle()
     renamed.name = "store"
     words = "app store starts with the empty volume store/data; if it was called shop before, "
@@ -149,7 +153,9 @@ def test_a_rollback_names_both_volumes():
     model = running(app())
     model.deploy(app("db"))
     model.settle()
-    (after, _), _ = plan_steer(model.store, model.service("db"), control.SteerRolloutRequest(action="ROLL_BACK"), 0)
+    (after, _), _ = run_plan(
+        plan_steer, Draft(model.store, 0, str), model.service("db"), control.SteerRolloutRequest(action="ROLL_BACK")
+    )
     assert "/data changes from volume shop/db to volume shop/data;" in service_data_warnings(model.store, after)[0]
 
 
@@ -162,13 +168,17 @@ def test_a_rollback_names_both_volumes():
 )
 def test_scaling_down_says_what_becomes_of_the_data(first, words):
     model = running(first)
-    after, _ = plan_scale(model.store, model.service("db"), 1)
+    after, _ = run_plan(plan_scale, Draft(model.store, 0, str), model.service("db"), 1)
     assert service_data_warnings(model.store, after) == [f"service db: {words}"]
 
 
 def test_the_volumes_of_an_app_that_is_down_can_be_removed():
     model = running(app(**STATEFUL))
     for volumes in (False, True):
-        model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop", volumes=volumes), 0)[1])
+        model.apply(
+            transaction_of(
+                plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop", volumes=volumes)
+            )
+        )
         model.settle()
     assert [each.meta.name for each in model.store.table(objects.Volume)] == ["photos"]

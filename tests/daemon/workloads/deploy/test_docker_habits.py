@@ -8,11 +8,13 @@ import pytest
 
 from cli.compose import project
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.templates import filled_task
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan, transaction_of
 
 Change = control.ServiceChange
 
@@ -87,7 +89,11 @@ def test_each_task_gets_its_own_values_and_the_service_keeps_the_template() -> N
 def test_only_a_template_in_hostname_needs_upgraded_hosts() -> None:
     def level(web: str) -> int:
         model = ClusterModel()
-        return plan_deploy(model.store, app(web), 0, model.new_id)[1].build("id", "test", 0).feature_level
+        return (
+            transaction_of(plan_deploy, Draft(model.store, 0, model.new_id), app(web))
+            .build("id", "test", 0)
+            .feature_level
+        )
 
     assert level("environment: {A: '{{.Task.Slot}}'}") < level("hostname: '{{.Task.Slot}}'") == DATA_LEVEL
 
@@ -100,7 +106,7 @@ def test_a_plan_says_what_a_deploy_builds_and_pulls_and_warns_only_of_the_rest()
   local: {image: 'local:1', pull_policy: never}
 """
     asked = app("pull_policy: always", others)
-    reply, _, _ = plan_deploy(model.store, asked, 0, model.new_id, images_to_build=["shop-site"])
+    (reply, _), _ = run_plan(plan_deploy, Draft(model.store, 0, model.new_id), asked, images_to_build=["shop-site"])
     assert (reply.images_to_build, reply.images_to_pull) == (["shop-site"], ["memcached:1.6", "tool:1", "web:1"])
     (warning,) = reply.warnings
     assert "local:1" in warning and "fairway image load" in warning

@@ -13,12 +13,14 @@ import pytest
 
 from cli.compose.project import load
 from daemon.leader.liveness.plan import Limits, plan_liveness
-from daemon.leader.reports.plan import plan_some
+from daemon.leader.reports.plan import plan_reports
+from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport
 from spec.app import APP_BYTES_MAX, SERVICE_BYTES_MAX, check_app
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan, transaction_of
 
 GROWTH_MAX = 13.0  # of the work, for ten times the input
 HEAD = "name: shop\nservices:\n  web:\n    image: web:1\n"
@@ -98,13 +100,17 @@ def test_many_tasks_with_much_environment_come_and_go_in_several_transactions() 
     reports = [(task.node_id, HostReport(tasks=[TaskReport(task_id=task.meta.id, status=status)])) for task in tasks]
     complete, transactions = False, 0
     while not complete:
-        builder, complete = plan_some(model.store, reports, model.now_unix_ms)
+        complete, builder = run_plan(plan_reports, Draft(model.store, model.now_unix_ms, str), reports)
         model.apply(builder)
         transactions += 1
     assert transactions > 3 and all(task.status.message for task in model.serving())
 
     heard = {"node-host-1": 10.0, "node-host-2": 10.0}
-    model.apply(plan_liveness(model.store, model.heard(heard, 10.0), Limits(3.0, 10.0), 10.0, model.now_unix_ms))
+    model.apply(
+        transaction_of(
+            plan_liveness, Draft(model.store, model.now_unix_ms, str), model.heard(heard, 10.0), Limits(3.0, 10.0), 10.0
+        )
+    )
     model.settle()
     assert set(model.hosts()) == {"host-1", "host-2"} and len(model.alive()) == 400
     model.deploy(app_spec(web=large_service(1)))

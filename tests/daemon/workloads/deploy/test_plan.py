@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy, plan_remove_app, plan_remove_node, plan_scale, plan_update_node
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan
 
 Action = control.ServiceChange
 
@@ -180,7 +182,7 @@ def test_a_deploy_says_once_which_services_are_bound_to_the_hosts_of_their_volum
 def test_a_plan_changes_nothing() -> None:
     model = ClusterModel()
     revision = model.store.revision
-    plan_deploy(model.store, app_spec(web=web()), 0, model.new_id)
+    run_plan(plan_deploy, Draft(model.store, 0, model.new_id), app_spec(web=web()))
     assert model.store.revision == revision
 
 

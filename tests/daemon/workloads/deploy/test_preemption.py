@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.leader.orchestration.placement.explain import why
+from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.features import WORKLOADS_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan
 
 
 def _service(priority: int, replicas: int = 1, memory: int = GIB, **fields: Any) -> objects.ServiceSpec:
@@ -176,7 +178,7 @@ def test_another_priority_needs_no_new_tasks() -> None:
     model.settle()
     before = {task.meta.id for task in model.serving()}
     app = app_spec("shop", web=_service(3, 4))
-    _, builder, _ = plan_deploy(model.store, app, model.now_unix_ms, model.new_id)
+    (_, _), builder = run_plan(plan_deploy, Draft(model.store, model.now_unix_ms, model.new_id), app)
     assert builder.build("id", "test", 1).feature_level == WORKLOADS_LEVEL
     (change,) = model.deploy(app).changes
     assert (change.tasks_replaced, list(change.reasons)) == (0, ["priority 0 -> 3"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.state.draft import Draft
 from daemon.workloads.commands.jobs import plan_run_once
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.deploy.repeated import as_first
@@ -9,6 +10,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.plans import run_plan
 
 Change = control.ServiceChange
 REQUEST_ID = "r" * 26
@@ -27,7 +29,7 @@ def test_a_deploy_that_is_repeated_is_followed_like_the_first() -> None:
     model.load_image("docker.io/library/web:2", "b")
 
     def ask() -> tuple[control.PlanAppReply, objects.App, int]:
-        reply, builder, stored = plan_deploy(model.store, app, model.now_unix_ms, model.new_id)
+        (reply, stored), builder = run_plan(plan_deploy, Draft(model.store, model.now_unix_ms, model.new_id), app)
         return reply, stored, commit(model, builder)
 
     first, stored, revision = ask()
@@ -47,8 +49,8 @@ def test_a_task_that_runs_once_is_made_once() -> None:
     model = ClusterModel()
     model.deploy(app_spec(web=service_spec(1)))
     request = control.RunOnceRequest(request_id=REQUEST_ID)
-    first, builder = plan_run_once(model.store, model.service("web"), request, model.new_id)
+    first, builder = run_plan(plan_run_once, Draft(model.store, 0, model.new_id), model.service("web"), request)
     commit(model, builder)
-    second, builder = plan_run_once(model.store, model.service("web"), request, model.new_id)
+    second, builder = run_plan(plan_run_once, Draft(model.store, 0, model.new_id), model.service("web"), request)
     assert second.meta.name == first.meta.name and not len(builder)
     assert len(model.store.table(objects.Service)) == 2

@@ -14,6 +14,7 @@ import pytest
 
 from daemon.node.errors import Kind, Refused
 from daemon.server.api.control.secrets import prepared_files
+from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
@@ -21,6 +22,7 @@ from raft.transaction import TransactionBuilder
 from spec.app import check_app, read_app
 from spec.problems import Findings
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 from tests.spec.reading import cases
 
 APPS = int(os.environ.get("FAIRWAY_TEST_APPS", "80"))  # of each seed
@@ -146,7 +148,7 @@ def test_client_and_leader_refuse_the_same_apps(cluster: ClusterModel, seed: int
         said, answer = [str(problem) for problem in check_app(app)], ""
         try:
             files = prepared_files(app, IDENTITY)
-            plan_deploy(cluster.store, app, cluster.now_unix_ms, cluster.new_id, files)
+            run_plan(plan_deploy, Draft(cluster.store, cluster.now_unix_ms, cluster.new_id), app, files)
         except Refused as refused:
             answer = "" if refused.kind in OF_THE_CLUSTER else refused.message
         assert answer.splitlines()[:10] == said[:10], f"app {number} of seed {seed}: {data['services']}"

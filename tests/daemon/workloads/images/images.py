@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+from daemon.state.draft import Draft
 from daemon.state.images import SHARED, Importer
 from daemon.workloads.images import plan as image_plan
 from daemon.workloads.images.plan import Arrived
@@ -14,6 +15,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.model import LoadedImage
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan, transaction_of
 
 ADMIN = Importer("default", (SHARED,))
 
@@ -46,7 +48,9 @@ class Images:
         platform = (ARCHITECTURE, OPERATING_SYSTEM) if is_project_files(name) else ("amd64", "linux")
         image = LoadedImage(name, digest(character), digest("f"), *platform, 1000)
         arrived = Arrived(image, digest(index) if index else "", pulled_unix_ms)
-        self.commit(image_plan.plan_arrival(self.store, ADMIN, [arrived], "node-1", self.new_id)[0])
+        self.commit(
+            transaction_of(image_plan.plan_arrival, Draft(self.store, 0, self.new_id), ADMIN, [arrived], "node-1")
+        )
 
     def serve(self, name: str, character: str = "", earlier: str = "") -> None:
         service = objects.Service(app="shop", image_digest=digest(character) if character else "")
@@ -62,10 +66,12 @@ class Images:
 
     def remove(self, text: str, force: bool = False) -> None:
         request = control.RemoveImageRequest(image=text, force=force)
-        self.commit(image_plan.plan_removal(self.store, ADMIN, request)[0])
+        self.commit(transaction_of(image_plan.plan_removal, Draft(self.store, 0, str), ADMIN, request))
 
     def prune(self, plan_only: bool = False, unused_ms: int = 0) -> list[str]:
         request = control.PruneImagesRequest(plan_only=plan_only, unused_ms=unused_ms)
-        builder, reply = image_plan.plan_prune(self.store, ADMIN, request, self.model.now_unix_ms + 1)
+        reply, builder = run_plan(
+            image_plan.plan_prune, Draft(self.store, self.model.now_unix_ms + 1, str), ADMIN, request
+        )
         self.commit(builder)
         return list(reply.removed)

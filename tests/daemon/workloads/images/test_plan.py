@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.images import SHARED, find_image
 from daemon.workloads.images import plan as image_plan
 from daemon.workloads.images.missing.plan import AGAIN_S_MAX, AGAIN_S_MIN, Try, next_due, wanted_images
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from tests.daemon.plans import run_plan
 from tests.daemon.workloads.images.images import ADMIN, Images, digest
 
 REDIS = "docker.io/library/redis:7"
@@ -48,7 +50,7 @@ def test_a_further_name_means_the_same_content_and_the_last_one_is_kept_from_rem
     images.arrive(REDIS, "a")
     images.serve("redis:7", "a")
     request = control.TagImageRequest(image="redis:7", name="cache:stable")
-    builder, tagged = image_plan.plan_tag(images.store, ADMIN, request, images.new_id)
+    tagged, builder = run_plan(image_plan.plan_tag, Draft(images.store, 0, images.new_id), ADMIN, request)
     images.commit(builder)
     assert tagged.meta.name == "docker.io/library/cache:stable"
     images.remove("redis:7")
@@ -67,7 +69,7 @@ def test_a_digest_cannot_be_given_as_a_name_and_an_ambiguous_beginning_is_refuse
         (control.TagImageRequest(image="nothing", name="x"), "there is no image 'nothing'"),
     ):
         with pytest.raises(Refused, match=words):
-            image_plan.plan_tag(images.store, ADMIN, request, images.new_id)
+            run_plan(image_plan.plan_tag, Draft(images.store, 0, images.new_id), ADMIN, request)
     assert image_plan.one_matching(images.store.table(objects.Image), "aaaa").meta.name == REDIS
 
 

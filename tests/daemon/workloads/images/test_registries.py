@@ -11,6 +11,7 @@ import pytest
 from daemon.node.errors import Refused
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.registry_sealing import opened_password, sealed_password
+from daemon.state.draft import Draft
 from daemon.workloads.images import registries as registry_plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -18,6 +19,7 @@ from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from runtime.registry.address import Endpoint, parse_name
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 
 CA = "-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----\n"
 
@@ -37,8 +39,8 @@ class Registries:
 
     def update(self, registry: str, sealed: bytes = b"", **fields: Any) -> objects.Registry:
         request = control.UpdateRegistryRequest(registry=registry, **fields)
-        builder, shown = registry_plan.plan_update(
-            self.store, "default", request, sealed, lambda: f"r{next(self._ids)}"
+        shown, builder = run_plan(
+            registry_plan.plan_update, Draft(self.store, 0, lambda: f"r{next(self._ids)}"), "default", request, sealed
         )
         if len(builder):
             assert builder.build("x", "test", 1).feature_level == WORKLOADS_LEVEL

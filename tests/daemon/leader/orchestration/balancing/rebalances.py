@@ -6,17 +6,19 @@ from collections import Counter
 from typing import Any
 
 from daemon.leader.orchestration.balancing.rebalance import Round, plan_rebalancing
+from daemon.state.draft import Draft
 from daemon.workloads.commands.rebalance import plan_rebalance
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_plan
 
 DOWN, READY = objects.NODE_STATE_DOWN, objects.NODE_STATE_READY
 
 
 def ask(model: ClusterModel, target: str = "", **fields: Any) -> control.RebalanceReply:
     request = control.RebalanceRequest(target=target, **fields)
-    reply, builder = plan_rebalance(model.store, request, model.now_unix_ms, model.new_id)
+    reply, builder = run_plan(plan_rebalance, Draft(model.store, model.now_unix_ms, model.new_id), request)
     if len(builder):
         model.apply(builder)
     return reply
@@ -29,11 +31,13 @@ def state(model: ClusterModel) -> objects.Rebalancing:
 def look(model: ClusterModel, hurried: bool = False) -> bool:
     """One look of the leader for the next move; whether it changed something."""
     round_ = model.__dict__.setdefault("round", Round())
-    found = plan_rebalancing(model.store, model.now_unix_ms, model.new_id, round_, lambda: hurried)
+    found, builder = run_plan(
+        plan_rebalancing, Draft(model.store, model.now_unix_ms, model.new_id), round_, lambda: hurried
+    )
     model.__dict__["round"] = found.round
-    if len(found.builder):
-        model.apply(found.builder)
-    return bool(len(found.builder))
+    if len(builder):
+        model.apply(builder)
+    return bool(len(builder))
 
 
 def run(model: ClusterModel, seconds: int = 120, hurried: bool = False) -> None:

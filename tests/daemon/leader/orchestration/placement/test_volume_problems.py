@@ -13,6 +13,7 @@ from daemon.leader.volume_problems import VolumeProblems
 from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
 from daemon.monitoring.events.plan import events_of
 from daemon.monitoring.webhooks.events import wants
+from daemon.state.draft import Draft
 from daemon.workloads.commands.volumes import explain
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
@@ -24,6 +25,7 @@ from raft.transaction import TransactionBuilder
 from spec.volumes.storage import state_words
 from tests.daemon.cluster_model import GIB
 from tests.daemon.leader.orchestration.placement.volume_model import DOWN, READY, Model
+from tests.daemon.plans import transaction_of
 
 COPIED = Storage(driver="image", size_bytes=GIB, copies=1, interval_ms=4_000)
 
@@ -40,7 +42,7 @@ class Watched(Model):
     def run(self, seconds):
         for _ in range(seconds):
             super().run(1)
-            if len(builder := self.problems.plan(self.store, self.now_unix_ms)):
+            if len(builder := transaction_of(self.problems.plan, Draft(self.store, self.now_unix_ms, str))):
                 self.apply(builder)
 
     def _reports(self):
@@ -180,9 +182,9 @@ def test_a_kill_by_the_fence_is_a_problem_for_an_hour(lost):
         model.run(5)
         model.change_node("host-1", state=READY)
     status = objects.TaskStatus(state="TASK_STATE_FAILED", fenced_volume_id=model.volume().meta.id, message="killed")
-    merge = StatusMerge(model.store, model.now_unix_ms)
+    merge = StatusMerge(Draft(model.store, model.now_unix_ms, str))
     merge.add(task.node_id, [TaskReport(task_id=task.meta.id, status=status, gone=True)])
-    model.apply(merge.builder())
+    model.apply(merge.draft.builder())
     model.run(3)
     assert [each.message for each in model.volume().problems] == [f"task {task.meta.name} was killed"]
     assert [each.attempt for each in model.alive()] == [task.attempt]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app
 from daemon.workloads.commands.volumes import explain
 from proto import control_pb2 as control
@@ -12,6 +13,7 @@ from proto import objects_pb2 as objects
 from proto.storage_pb2 import Storage, VolumeReport
 from tests.daemon.cluster_model import GIB
 from tests.daemon.leader.orchestration.placement.volume_model import COPIED, DOWN, READY, Model
+from tests.daemon.plans import transaction_of
 
 DAY_MS = 86_400_000
 
@@ -85,7 +87,9 @@ def test_one_failing_volume_takes_the_others_along_and_the_old_data_stay_for_30_
     model.broken.add(("wal.1", "node-host-1"))
     model.run(20)
     assert model.hosts() == ["host-2"]
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop", volumes=True), 0)[1])
+    model.apply(
+        transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop", volumes=True))
+    )
     model.now_unix_ms += 29 * DAY_MS
     model.run(12)
     assert len(model.lost()) == len(model.store.table(objects.Volume)) == 2

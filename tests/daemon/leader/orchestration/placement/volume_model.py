@@ -7,6 +7,7 @@ import trio
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.state.claims import is_lost
+from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
 from daemon.state.tasks import gone
 from daemon.state.volumes import uses
@@ -17,6 +18,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, RenewClaimsRequest, Storage, VolumeReport
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
+from tests.daemon.plans import transaction_of
 
 DOWN, READY = objects.NODE_STATE_DOWN, objects.NODE_STATE_READY
 COPIED = Storage(driver="image", size_bytes=GIB, copies=1)
@@ -46,8 +48,8 @@ class Model(ClusterModel):
     def renew(self, node_id, claims):
         return self.leases.renew(node_id, RenewClaimsRequest(claims=claims)).lease_ms
 
-    async def carry_out(self, plan):
-        self.apply(plan(self.store, self.now_unix_ms))
+    async def commit(self, plan):
+        self.apply(transaction_of(plan, Draft(self.store, self.now_unix_ms, str)))
 
     def run(self, seconds):
         for _ in range(seconds):
@@ -59,7 +61,7 @@ class Model(ClusterModel):
 
     def report(self, *reports):
         told = [(node_id, HostReport(volumes=[each])) for node_id, each in reports]
-        if len(builder := plan_reports(self.store, told, self.now_unix_ms)):
+        if len(builder := transaction_of(plan_reports, Draft(self.store, self.now_unix_ms, str), told)):
             self.apply(builder)
 
     def _discard_volumes(self, only):
@@ -88,10 +90,14 @@ class Model(ClusterModel):
 
     def change(self, name="data.1", **change):
         request = ChangeVolumeRequest(volume=f"shop/{name}", **change)
-        self.apply(plan_change(self.store, request, self.now_unix_ms, self.new_id)[0])
+        self.apply(transaction_of(plan_change, Draft(self.store, self.now_unix_ms, self.new_id), request))
 
     def remove_node(self, name):
-        self.apply(plan_remove_node(self.store, control.RemoveNodeRequest(node=name, force=True))[1])
+        self.apply(
+            transaction_of(
+                plan_remove_node, Draft(self.store, 0, str), control.RemoveNodeRequest(node=name, force=True)
+            )
+        )
 
     def lost(self):
         return [*filter(is_lost, self.store.table(objects.Volume))]

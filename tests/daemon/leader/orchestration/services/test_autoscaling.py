@@ -10,6 +10,7 @@ from daemon.leader.orchestration.services.autoscale import History
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.monitoring.events.plan import events_of
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.state.endpoints import frontends
 from daemon.state.leases import LeasePool
 from daemon.workloads.deploy.plan import plan_scale
@@ -20,6 +21,7 @@ from proto.host_pb2 import TaskLoad
 from raft.features import WORKLOADS_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import IMAGE, ClusterModel, app_spec, service_spec
+from tests.daemon.plans import transaction_of
 
 SCALE = objects.Autoscale(replicas_min=2, replicas_max=6, connections=10, stabilisation_ms=30_000)
 
@@ -50,7 +52,9 @@ class Scaled(ClusterModel):
         loads = {task.meta.id: TaskLoad(clients=share, clients_known=True) for task in serving}
         self.now_unix_ms += 10_000
         asking = look(self.store, loads, self.histories, self.now_unix_ms)
-        builder = plan_autoscale(self.store, asking, self.histories, self.now_unix_ms, self.now_unix_ms)
+        builder = transaction_of(
+            plan_autoscale, Draft(self.store, self.now_unix_ms, str), asking, self.histories, self.now_unix_ms
+        )
         if len(builder):
             self.apply(builder)
         self.settle()

@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import transaction_of
 
 DRAINING, ACTIVE = objects.AVAILABILITY_DRAINING, objects.AVAILABILITY_ACTIVE
 
@@ -103,7 +104,7 @@ def test_it_waits_until_the_other_one_runs_and_says_so() -> None:
     model.settle()
     assert [task.slot for task in model.serving("side")] == [1, 2]
     assert reason(model, "side.3") == "there is no web.3, whose processes and IPC it shares"
-    model.apply(plan_scale(model.store, model.service("web"), 3)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 3))
     model.settle()
     check_beside(model, 3)
 

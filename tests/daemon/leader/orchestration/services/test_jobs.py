@@ -11,10 +11,12 @@ from hypothesis import strategies as st
 
 from daemon.leader.orchestration.services.job_runs import completed
 from daemon.node.errors import Refused
+from daemon.state.draft import Draft
 from daemon.workloads.commands.jobs import plan_run_once, plan_trigger
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan, transaction_of
 
 MINUTE_MS = 60_000
 SUCCEEDED = objects.JobRun.OUTCOME_SUCCEEDED
@@ -173,7 +175,7 @@ def test_only_the_last_runs_are_remembered() -> None:
     model = started(job_spec(job=objects.Job(keep=2)))
     model.settle()
     for _ in range(4):
-        model.apply(plan_trigger(model.service("work"), model.now_unix_ms)[1])
+        model.apply(transaction_of(plan_trigger, Draft(model.store, model.now_unix_ms, str), model.service("work")))
         model.settle()
     assert outcomes(model) == [(4, SUCCEEDED), (5, SUCCEEDED)]
     assert {task.run for task in model.tasks()} == {4, 5}
@@ -184,7 +186,7 @@ def test_a_run_by_hand_waits_for_the_one_that_goes_on() -> None:
     model.completes = lambda task: False
     pass_time(model, model.now_unix_ms + 3_000)
     with pytest.raises(Refused, match=r"is running \(run 1\)"):
-        plan_trigger(model.service("work"), model.now_unix_ms)
+        run_plan(plan_trigger, Draft(model.store, model.now_unix_ms, str), model.service("work"))
 
 
 def test_a_task_that_runs_once_outlives_a_deploy_and_is_removed_some_time_after_its_end() -> None:
@@ -193,7 +195,7 @@ def test_a_task_that_runs_once_outlives_a_deploy_and_is_removed_some_time_after_
     web.ports.add(protocol="tcp", target=80, published=8080)
     model.deploy(app_spec(web=web))
     request = control.RunOnceRequest(command=objects.StringList(values=["true"]), environment={"A": "b"})
-    once, builder = plan_run_once(model.store, model.service("web"), request, model.new_id)
+    once, builder = run_plan(plan_run_once, Draft(model.store, 0, model.new_id), model.service("web"), request)
     model.apply(builder)
     model.completes = lambda task: task.run > 0
     pass_time(model, model.now_unix_ms + 5_000)
@@ -214,7 +216,7 @@ def test_no_task_runs_once_beside_slots_with_volumes_of_their_own() -> None:
     db = with_volume(service_spec(1, stateful=objects.Stateful()), "data")
     model.deploy(app_spec(db=db, volumes=["data"]))
     with pytest.raises(Refused, match="fairway exec shop/db"):
-        plan_run_once(model.store, model.service("db"), control.RunOnceRequest(), model.new_id)
+        run_plan(plan_run_once, Draft(model.store, 0, model.new_id), model.service("db"), control.RunOnceRequest())
 
 
 def test_a_service_becomes_a_job_and_back() -> None:

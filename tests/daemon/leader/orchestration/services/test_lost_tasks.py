@@ -23,6 +23,7 @@ from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.leader.orchestration.placement.volume_model import COPIED
 from tests.daemon.leader.orchestration.placement.volume_model import Model as VolumeModel
+from tests.daemon.plans import transaction_of
 
 RUNNING, LOST = objects.TASK_STATE_RUNNING, objects.TASK_STATE_LOST
 LIMITS = Limits(down_s=3, restart_s=10)
@@ -48,7 +49,11 @@ class Hosts:
 
     def judge(self, answering: bool = False) -> None:
         model = self.model
-        if len(builder := plan_liveness(model.store, self.signs(answering), LIMITS, 100.0, model.now_unix_ms)):
+        if len(
+            builder := transaction_of(
+                plan_liveness, Draft(model.store, model.now_unix_ms, str), self.signs(answering), LIMITS, 100.0
+            )
+        ):
             model.apply(builder)
 
     def leave(self, host: str = "host-1", answering: bool = False) -> None:
@@ -60,9 +65,9 @@ class Hosts:
         self.judge()
 
     def report(self, task: objects.Task, gone: bool = False, **status: Any) -> None:
-        merge = StatusMerge(self.model.store, self.model.now_unix_ms)
+        merge = StatusMerge(Draft(self.model.store, self.model.now_unix_ms, str))
         merge.add(task.node_id, [TaskReport(task_id=task.meta.id, status=status, gone=gone)])
-        if len(builder := merge.builder()):
+        if len(builder := merge.draft.builder()):
             self.model.apply(builder)
 
     def work(self) -> None:
@@ -145,7 +150,9 @@ def test_a_volume_that_can_be_made_again_stays_while_no_other_host_fits(storage:
     hosts, (task,) = Hosts(model), [each for each in model.tasks() if each.app == "other"]
     ids_there = [each.meta.id for each in model.store.table(objects.Volume)]
     report = HostReport(volumes_unchanged=ids_there, volumes_unchanged_known=True)
-    if len(builder := plan_reports(model.store, [(task.node_id, report)], model.now_unix_ms)):
+    if len(
+        builder := transaction_of(plan_reports, Draft(model.store, model.now_unix_ms, str), [(task.node_id, report)])
+    ):
         model.apply(builder)
     hosts.leave(model.node_of(task).meta.name)
     hosts.run()
@@ -230,7 +237,7 @@ def test_a_task_is_not_kept(why: str) -> None:
     hosts.leave()
     hosts.run()
     if why == "restart":
-        model.apply(plan_restart(model.store, "shop/db.1", model.now_unix_ms)[1])
+        model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), "shop/db.1"))
     elif why in ("update", "scaled to zero"):
         spec.container.environment["VERSION"], spec.replicas = "2", int(why == "update")
         model.deploy(app_spec(volumes=["data"], db=spec))

@@ -9,6 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.leader.orchestration.services.replicas import IMAGE_WAIT_MS_MAX
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -21,6 +22,7 @@ from tests.daemon.leader.orchestration.services.replicas import (
     running,
     version,
 )
+from tests.daemon.plans import transaction_of
 
 
 def test_an_update_replaces_one_task_after_the_other_and_never_serves_with_fewer() -> None:
@@ -204,7 +206,7 @@ def test_whatever_happens_the_cluster_comes_to_rest_as_it_was_asked_for(
                 model.deploy(app_spec(web=bad(version(number, value))))
             case "scale":
                 replicas = value
-                model.apply(plan_scale(model.store, model.service("web"), value)[1])
+                model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), value))
             case "down":
                 model.change_node(node, state=objects.NODE_STATE_DOWN)
             case "up":

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.services.revisions import REVISIONS_MAX
 from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
@@ -25,6 +26,7 @@ from tests.daemon.leader.orchestration.services.replicas import (
     running,
     version,
 )
+from tests.daemon.plans import run_pass
 from tests.daemon.rollouts import (
     CONTINUE,
     PAUSE,
@@ -273,8 +275,8 @@ def test_a_new_leader_goes_on_where_the_last_one_stopped() -> None:
     for _ in range(40):
         ids = iter(f"same{number}" for number in range(1_000))
         again = iter(f"same{number}" for number in range(1_000))
-        first = plan(model.store, model.now_unix_ms, lambda: next(ids))  # noqa: B023
-        second = plan(model.store, model.now_unix_ms, lambda: next(again))  # noqa: B023
+        first = run_pass(plan, Draft(model.store, model.now_unix_ms, lambda: next(ids)))  # noqa: B023
+        second = run_pass(plan, Draft(model.store, model.now_unix_ms, lambda: next(again)))  # noqa: B023
         assert first.builder.build("r", "a", 1) == second.builder.build("r", "a", 1)
         model.plan()
         model.host_step()

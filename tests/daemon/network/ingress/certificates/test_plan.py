@@ -8,6 +8,7 @@ from daemon.monitoring.events.plan import events_of
 from daemon.network.ingress.certificates import plan
 from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, IN_LANE_MAX, SHARED_MAX, OrderShares
 from daemon.node.identity.authority import cluster_of
+from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -15,13 +16,14 @@ from proto.http_pb2 import Certificate, Issuer
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.network.ingress.apps import app_with
+from tests.daemon.plans import run_plan, transaction_of
 
 DAY_MS = 86_400_000
 
 
 def listed(model, *routes):
     model.deploy(app_with(*routes))
-    if len(builder := plan.plan_certificates(model.store, model.now_unix_ms, model.new_id)):
+    if len(builder := transaction_of(plan.plan_certificates, Draft(model.store, model.now_unix_ms, model.new_id))):
         model.apply(builder)
     return [Certificate.FromString(each.SerializeToString()) for each in model.store.table(Certificate)]
 
@@ -73,7 +75,9 @@ def test_keys_are_replaced_when_a_host_that_had_them_stops_serving_routes():
         return plan.is_due(certificate, None, 0, cluster_of(model.store).route_key_epoch)
 
     def remove(host):
-        message, builder = plan_remove_node(model.store, control.RemoveNodeRequest(node=host, force=True))
+        message, builder = run_plan(
+            plan_remove_node, Draft(model.store, 0, str), control.RemoveNodeRequest(node=host, force=True)
+        )
         model.apply(builder)
         return message
 
@@ -84,7 +88,7 @@ def test_keys_are_replaced_when_a_host_that_had_them_stops_serving_routes():
     certificate.key_epoch = cluster_of(model.store).route_key_epoch
     assert not due()
     left_out = control.UpdateNodeRequest(node="host-2", set_labels={"ingress": "false"})
-    model.apply(plan_update_node(model.store, left_out)[1])
+    model.apply(transaction_of(plan_update_node, Draft(model.store, 0, str), left_out))
     assert due()
     plan.note_failure(certificate, "rate limit", 0)
     assert not due()

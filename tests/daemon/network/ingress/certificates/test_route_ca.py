@@ -18,6 +18,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of, open_authority, sealed_ca_key
 from daemon.node.identity.certificates import CertificateAuthority, certificate_der, parse_peer
 from daemon.node.ids import new_id
+from daemon.state.draft import Draft
 from daemon.state.route_ca import route_authority, route_ca_id
 from proto.doctor_pb2 import FINDING_LEVEL_INFO, FINDING_LEVEL_WARNING
 from proto.http_pb2 import Certificate
@@ -27,6 +28,7 @@ from proto.rules.addresses import API_NAME
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.network.ingress.apps import app_with
+from tests.daemon.plans import transaction_of
 from tests.daemon.small_cluster import SmallCluster
 
 ISSUED = Certificate(issuer="cluster", issued_by="cluster", renew_unix_ms=1 << 62)
@@ -47,11 +49,13 @@ class Released:
 
     def rotate(self, step, **fields):
         request = Request(step=step, **fields)
-        self.model.apply(route_ca.plan_rotation(self.store, self.identity, request, clock.unix_ms(), new_id))
+        self.model.apply(
+            transaction_of(route_ca.plan_rotation, Draft(self.store, clock.unix_ms(), new_id), self.identity, request)
+        )
 
     def replace(self, **options):
-        builder = TransactionBuilder()
-        route_ca.replace_route_ca(self.store, self.identity, builder, clock.unix_ms(), new_id, **options)
+        draft = Draft(self.store, clock.unix_ms(), new_id)
+        builder = transaction_of(route_ca.replace_route_ca, draft, self.identity, **options)
         if len(builder):
             self.model.apply(builder)
 

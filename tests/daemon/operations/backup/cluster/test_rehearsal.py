@@ -17,6 +17,7 @@ from proto.storage_pb2 import ChangeVolumeRequest
 from raft.features import SITES_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.plans import run_pass, run_plan, transaction_of
 
 
 def restore(model: ClusterModel, rehearsal: bool) -> None:
@@ -54,16 +55,16 @@ def test_no_host_gets_a_csi_volume_until_the_rehearsal_ends(removing: bool) -> N
     restore(model, rehearsal=True)
 
     def host() -> str:
-        model.apply(plan(model.store, 0, model.new_id).builder)
+        model.apply(run_pass(plan, Draft(model.store, 0, model.new_id)).builder)
         return model.store.get(objects.Volume, volume.meta.id).node_id
 
     assert host() != node.meta.id
     move = ChangeVolumeRequest(volume="data", move="a", force=True)
     if not removing:
         with pytest.raises(Refused, match="rehearsal"):
-            plan_change(model.store, move, 0, model.new_id)
+            run_plan(plan_change, Draft(model.store, 0, model.new_id), move)
     plan_end(draft := Draft(model.store, 0, model.new_id))
     model.apply(draft.builder())
     if not removing:
-        model.apply(plan_change(model.store, move, 0, model.new_id)[0])
+        model.apply(transaction_of(plan_change, Draft(model.store, 0, model.new_id), move))
     assert host() == node.meta.id

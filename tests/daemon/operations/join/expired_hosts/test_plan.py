@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from daemon.operations.join.expired_hosts.plan import plan_forget
+from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import VolumeCopy
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import run_plan
 from tests.daemon.small_cluster import SmallCluster
 
 HOUR_MS = 3_600_000
@@ -45,4 +47,4 @@ def test_who_is_forgotten(
     if volume is not None:
         builder.create(objects.Volume(meta=objects.Meta(id="v" * 26, name="data", tenant="default"), **volume))
     cluster.apply(builder.build("request", "test", 0))
-    assert plan_forget(cluster.store, GONE, HOUR_MS)[1] == forgotten
+    assert run_plan(plan_forget, Draft(cluster.store, HOUR_MS, str), GONE)[0] == forgotten

@@ -12,6 +12,7 @@ from daemon.leader.orchestration.placement.explain import why
 from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
 from daemon.node.errors import Refused
 from daemon.server.api.control.views import wanted_and_running
+from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.restart import plan_restart
 from daemon.workloads.commands.rollouts import plan_steer
@@ -22,6 +23,7 @@ from proto.doctor_pb2 import Finding
 from proto.why_pb2 import WhyRequest
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.plans import run_plan, transaction_of
 
 Dependency = objects.Dependency
 NONE = objects.RestartPolicy(condition=objects.RestartPolicy.CONDITION_NONE)
@@ -148,7 +150,7 @@ def test_a_restart_and_a_way_back_wait_for_nothing() -> None:
     model.unready = lambda task: task.service == "db"
     model.host_step()
     before = {task.meta.id for task in model.alive("web")}
-    model.apply(plan_restart(model.store, "web", model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), "web"))
     model.settle()
     assert before.isdisjoint(task.meta.id for task in model.serving("web"))
 
@@ -169,12 +171,14 @@ def test_nothing_that_follows_a_failed_migration_starts_its_version(kind: int, w
     match what.split():
         case ["restart"]:
             with pytest.raises(Refused, match=r"waits until service migrate .*fairway service rollback"):
-                plan_restart(model.store, "web", model.now_unix_ms)
+                run_plan(plan_restart, Draft(model.store, model.now_unix_ms, str), "web")
         case ["restart", target]:
-            model.apply(plan_restart(model.store, target, model.now_unix_ms)[1])
+            model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), target))
         case ["rollback"]:
             back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK)
-            model.apply(plan_steer(model.store, model.service("web"), back, model.now_unix_ms)[1])
+            model.apply(
+                transaction_of(plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), back)
+            )
         case ["scale"]:
             model.apply(plan_scale(model.store, model.service("web"), 3)[1])
         case ["drain"]:
@@ -278,7 +282,7 @@ def test_the_next_task_of_a_slot_has_its_volumes_without_a_name() -> None:
         (task,) = model.serving("db")
         assert (task.node_id, task.inherits) == (first.node_id, first.meta.id)
 
-    model.apply(plan_restart(model.store, "db.1", model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), "db.1"))
     next_has_them()
     model.fails = lambda task: True
     model.host_step()
@@ -381,7 +385,7 @@ def test_whatever_fails_no_version_goes_before_its_migration_and_data_have_one_h
                 database = database if step == "deploy" else {"db": "postgres", "postgres": "db"}[database]
                 deploy(chance)
             case "restart" if model.serving(database):
-                model.apply(plan_restart(model.store, f"{database}.1", model.now_unix_ms)[1])
+                model.apply(transaction_of(plan_restart, Draft(model.store, model.now_unix_ms, str), f"{database}.1"))
             case "fail":
                 model.fails = lambda task: task.slot == 1
         for _ in range(2):
@@ -412,7 +416,7 @@ def test_a_way_back_does_not_wait_for_what_its_dependency_no_longer_does(kind: i
         model.deploy(app)
         model.settle()
     back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK, to_revision=1)
-    model.apply(plan_steer(model.store, model.service("web"), back, model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), back))
     model.apply(plan_scale(model.store, model.service("web"), 1)[1])
     model.settle()
     assert versions(model.serving("web")) == {"1" if was_job else "2"}
@@ -426,4 +430,4 @@ def test_there_is_no_way_back_to_a_volume_that_is_gone() -> None:
     model.apply(TransactionBuilder().delete(*model.store.table(objects.Volume)))
     back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK)
     with pytest.raises(Refused, match="volume d, which revision 1"):
-        plan_steer(model.store, model.service("web"), back, model.now_unix_ms)
+        run_plan(plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), back)

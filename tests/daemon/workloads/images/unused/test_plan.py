@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from daemon.node.host.disk_space import CONDITION
+from daemon.state.draft import Draft
 from daemon.workloads.images.unused.plan import DAY_MS, PRESSURE_UNUSED_MS_MIN, SHIPPED_UNUSED_MS, plan_image_ages
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import image_name
 from raft.transaction import TransactionBuilder
+from tests.daemon.plans import run_plan, transaction_of
 from tests.daemon.workloads.images.images import Images, digest
 
 DAY = 1_000 * DAY_MS
 
 
 def look(images: Images, now_unix_ms: int, keep_days: int = 30) -> list[str]:
-    builder, leaving = plan_image_ages(images.store, now_unix_ms, keep_days)
+    leaving, builder = run_plan(plan_image_ages, Draft(images.store, now_unix_ms, str), keep_days)
     images.commit(builder)
     return [image.name for image in leaving]
 
@@ -41,7 +43,9 @@ def test_unused_pulled_images_leave_after_their_time_and_loaded_ones_never() -> 
     assert look(images, DAY) == []
     assert image(images, "pulled:1").unused_since_unix_ms == DAY
     assert look(images, DAY + 29 * DAY_MS) == []
-    assert len(plan_image_ages(images.store, DAY + 29 * DAY_MS, 30)[0]) == 0  # nothing is written twice
+    assert (
+        len(transaction_of(plan_image_ages, Draft(images.store, DAY + 29 * DAY_MS, str), 30)) == 0
+    )  # nothing is written twice
     assert look(images, DAY + 30 * DAY_MS, keep_days=0) == []
     assert look(images, DAY + 30 * DAY_MS) == ["pulled:1"]
     assert look(images, DAY + 90 * DAY_MS) == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from cryptography import x509
 
 from daemon.node.identity.certificates import (
@@ -14,13 +12,13 @@ from daemon.node.identity.certificates import (
     validity_unix_ms,
 )
 from daemon.node.identity.keys import PublicKey, public_key_sha256
+from daemon.state.draft import Draft
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
 from proto.contexts_pb2 import RecordAdminRequest
 from proto.objects_pb2 import Meta
 from raft.cluster_level import level_of
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
-from raft.transaction import TransactionBuilder
 
 DAY_MS = 86_400_000
 RENEW_EVERY_MS = 30 * DAY_MS  # early, so that a context survives eleven months without use
@@ -71,31 +69,34 @@ def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
     return peer.kind is PeerKind.OPERATOR and store.table(Account).unique("name", peer.name) is None
 
 
-def plan_new_key(store: Store, peer: PeerIdentity, key: PublicKey, new_id: Callable[[], str]) -> TransactionBuilder:
-    if peer.kind is PeerKind.OPERATOR and level_of(store) >= ACCESS_LEVEL:
-        return plan_admin(store, RecordAdminRequest(name=peer.name, public_key_sha256=public_key_sha256(key)), new_id)
-    if (account := account_of(store, peer)) is None:
-        return TransactionBuilder()
+def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
+    if peer.kind is PeerKind.OPERATOR and level_of(draft.store) >= ACCESS_LEVEL:
+        plan_admin(draft, RecordAdminRequest(name=peer.name, public_key_sha256=public_key_sha256(key)))
+        return
+    if (account := account_of(draft.store, peer)) is None:
+        return
     account = _with_key(account, public_key_sha256(key))
     if account.invitation_expires_unix_ms:  # it was accepted after the backup that this state comes from
         account.public_key_sha256, account.invitation_expires_unix_ms = public_key_sha256(key), 0
-    return TransactionBuilder().put(account)
+    draft.update(account)
 
 
-def plan_admin(store: Store, admin: RecordAdminRequest, new_id: Callable[[], str]) -> TransactionBuilder:
+def plan_admin(draft: Draft, admin: RecordAdminRequest) -> None:
     """Creates or completes an operator's account. One that was revoked stays so."""
-    before = store.table(Account).unique("name", admin.name)
+    before = draft.store.table(Account).unique("name", admin.name)
     if before is not None and before.kind != Account.KIND_OPERATOR:
-        return TransactionBuilder()
+        return
     first = Account(
-        meta=Meta(id=new_id(), name=admin.name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)]
+        meta=Meta(id=draft.new_id(), name=admin.name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)]
     )
     account = _with_key(before or first, admin.public_key_sha256)
     if not account.issued_on:
         account.issued_on, account.issued_unix_ms = admin.issued_on, admin.issued_unix_ms
     if before is None:
-        return TransactionBuilder().create(account)
-    return TransactionBuilder().put(account) if account != before else TransactionBuilder()
+        draft.create(account)
+        return
+    if account != before:
+        draft.update(account)
 
 
 def _with_key(account: Account, key_sha256: bytes) -> Account:
