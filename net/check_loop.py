@@ -14,6 +14,7 @@ from net.nftables.table import table_name
 from net.outside_changes import OutsideChanges
 from net.table_changes import TableChanges
 from proto.process import beat
+from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +62,7 @@ class CheckLoop:
 
     async def _check_forever(self) -> None:
         wait_seconds, rest_seconds = CHECK_EVERY_SECONDS, CHECK_AFTER_CHANGE_REST_SECONDS
-        again_seconds = CHECK_AGAIN_SECONDS_FIRST
+        backoff = Backoff(CHECK_AGAIN_SECONDS_FIRST, CHECK_SECONDS_MAX)
         calm = False
         while True:
             now = trio.current_time()
@@ -79,11 +80,11 @@ class CheckLoop:
                 wait_seconds = max(CHECK_EVERY_SECONDS, min(took_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
                 rest_seconds = max(CHECK_AFTER_CHANGE_REST_SECONDS, took_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX)
                 rest_seconds = min(rest_seconds, CHECK_AFTER_CHANGE_REST_SECONDS_MAX)
-                again_seconds = CHECK_AGAIN_SECONDS_FIRST
+                backoff.reset()
             except Exception as error:
                 self._counters.check_failure_count += 1
                 calm = False
-                wait_seconds, again_seconds = again_seconds, min(2 * again_seconds, CHECK_SECONDS_MAX)
+                wait_seconds = backoff.next()
                 rest_seconds = min(wait_seconds, CHECK_EVERY_SECONDS)
                 expected = isinstance(error, (NetworkError, OSError))
                 log.error(

@@ -47,6 +47,7 @@ from proto.host_pb2 import ReadPolicyCountsReply
 from proto.process import beat
 from proto.process.fault_boundary import describe
 from proto.process.side_loops import keep_running
+from proto.process.signals import Signal
 
 log = logging.getLogger(__name__)
 
@@ -112,9 +113,9 @@ class Network:
         self.wait_touched = self._check_loop.wait_touched
         self._tunnel_address = ""
         self._without_ipv6 = ""  # why this host has no IPv6 although the cluster has, in words
-        self._tunnel_changed = trio.Event()
+        self._tunnel_changed = Signal()
         self.listeners: frozenset[Listener] = frozenset()  # of the host itself
-        self._listeners_changed = trio.Event()
+        self._listeners_changed = Signal()
 
     @property
     def drift_count(self) -> int:
@@ -167,7 +168,6 @@ class Network:
             if desired.local.tunnel_address != self._tunnel_address:
                 self._tunnel_address = desired.local.tunnel_address
                 self._tunnel_changed.set()
-                self._tunnel_changed = trio.Event()
             self._applied.set()
 
     async def create_task_network(self, task_id: str, address: str, make: Callable[[Path], None] | None = None) -> Path:
@@ -390,7 +390,7 @@ class Network:
     async def wait_listeners(self, known: frozenset[Listener]) -> None:
         """Until programs of the host itself listen elsewhere than at `known`."""
         while self.listeners == known:
-            await self._listeners_changed.wait()
+            await self._listeners_changed.next.wait()
 
     def taken_ports(self) -> list[Listener]:
         """Programs of the host itself that listen where a port is published, on the loopback alone left out."""
@@ -428,7 +428,6 @@ class Network:
             if kernel.host_ports.listeners != self.listeners:
                 self.listeners = kernel.host_ports.listeners
                 self._listeners_changed.set()
-                self._listeners_changed = trio.Event()
             return kernel.host_ports.settled
 
     async def _end_lingering(self) -> None:
@@ -464,7 +463,7 @@ class Network:
 
     async def _serve_at_tunnel(self, server: NameServer) -> None:
         while True:
-            changed = self._tunnel_changed
+            changed = self._tunnel_changed.next
             async with trio.open_nursery() as nursery:
                 if self._tunnel_address:
                     nursery.start_soon(server.serve, self._tunnel_address)

@@ -18,6 +18,7 @@ from dataclasses import replace
 import trio
 
 from proto.process import clock
+from proto.process.backoff import Backoff
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
 from raft.link import Frames, Line, TlsSource, closing
 from raft.messages import Message
@@ -191,7 +192,7 @@ class Transport:
 
     async def _keep_way(self, member: str, way: _Way) -> None:
         """Connects again and again, with bounded back-off, as long as the member matters."""
-        pause_ms, reached = self._settings.reconnect_ms_min, True
+        backoff, reached = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max), True
         try:
             while self._wanted(member, way):
                 peer = self._address(member)
@@ -200,7 +201,8 @@ class Transport:
                 with trio.CancelScope() as way.scope:
                     try:
                         with closing(await self._dial(peer)) as line:
-                            pause_ms, reached = self._settings.reconnect_ms_min, True
+                            reached = True
+                            backoff.reset()
                             await self._use_way(member, way, line)
                     except NOT_REACHED as error:
                         level = logging.INFO if reached else logging.DEBUG
@@ -213,8 +215,7 @@ class Transport:
                     way.renewing, way.line = False, None
                     continue
                 self._set_line(member, way, None)
-                await trio.sleep(pause_ms / 1000)
-                pause_ms = min(2 * pause_ms, self._settings.reconnect_ms_max)
+                await trio.sleep(backoff.next() / 1000)
         finally:
             self._set_line(member, way, None)
             if self._ways.get(member) is way:

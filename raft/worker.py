@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from proto.process import clock
+from proto.process.backoff import Backoff
 from raft.database import FILE_NAME
 from raft.driver import NEVER, Driver, Turn
 from raft.errors import DiskFull, MemberFault, NotWritten, StateDamaged
@@ -198,7 +199,7 @@ class Worker:
             self._transport.forget(node_id)
 
     async def _lives(self) -> None:
-        pause_ms = RESTART_MS_MIN
+        backoff = Backoff(RESTART_MS_MIN, RESTART_MS_MAX)
         while True:
             began = clock.monotonic_s()
             end = await self._life()
@@ -210,9 +211,8 @@ class Worker:
                 await trio.sleep_forever()
             log.error("consensus starts again from disk: %s", end.reason)
             if clock.monotonic_s() - began > CALM_MS / 1000:
-                pause_ms = RESTART_MS_MIN
-            await trio.sleep(pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, RESTART_MS_MAX)
+                backoff.reset()
+            await trio.sleep(backoff.next() / 1000)
 
     async def _life(self) -> _End:
         """From loading the state to the end of this driver."""

@@ -23,9 +23,9 @@ from daemon.node.config.sections import Config
 from daemon.node.host.description import fairway_version
 from daemon.node.host.state_parts import follow_digests
 from daemon.node.identity import keys, tokens
+from daemon.node.join_port.client import ask
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.node.rpc.peers import Peers
-from daemon.node.join_port.client import ask
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest

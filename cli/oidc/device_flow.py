@@ -13,6 +13,7 @@ from cli.oidc.steps import Result, take_step
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys
 from proto.oidc_pb2 import OidcReply, OidcStep
+from proto.process.backoff import delay_after
 
 SLOW_DOWN_SECONDS = 5  # section 3.5
 INTERVAL_SECONDS_MAX = 60  # of the back-off while the provider or the cluster does not answer
@@ -43,7 +44,7 @@ def log_in(asked: str, link: Ticket, key: keys.PrivateKey) -> Result:
         except CommandFailed as failure:
             if failure.exit_code != EXIT_UNREACHABLE:
                 raise
-            pause_s, problem = max(interval_s, min(2 * pause_s, INTERVAL_SECONDS_MAX)), failure
+            pause_s, problem = max(interval_s, delay_after(2, pause_s, INTERVAL_SECONDS_MAX)), failure
             continue
         interval_s += SLOW_DOWN_SECONDS if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN else 0
         pause_s, problem = interval_s, expired

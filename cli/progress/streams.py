@@ -10,6 +10,7 @@ from typing import TypeVar
 from cli.connection import Cluster
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2_grpc
+from proto.process.backoff import Backoff
 
 T = TypeVar("T")
 
@@ -29,19 +30,21 @@ def follow(
     """The replies of `invoke`. With `again`, a connection that is lost after it was good is made anew and
     `invoke` called again: it starts where the caller got to. Raises CommandFailed."""
     heard: float | None = None
-    backoff, first = _BACKOFF_SECONDS_MIN, True
+    backoff, first = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX), True
     while True:
         opened = math.inf
         try:
             cluster.open(asked)
             opened = time.monotonic()
             for reply in cluster.stream(asked, invoke):
-                heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
+                heard = time.monotonic()
+                backoff.reset()
                 yield reply
             return
         except CommandFailed as failure:
             if time.monotonic() - opened > QUIET_SECONDS_MIN:
-                heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
+                heard = time.monotonic()
+                backoff.reset()
             if not again or failure.exit_code != EXIT_UNREACHABLE:
                 raise
             # A young, quiet stream that a rotation or a restart ends looks like one that was refused.
@@ -50,5 +53,4 @@ def follow(
                 raise
         first = False
         cluster.reconnect()
-        time.sleep(backoff)
-        backoff = min(backoff * 2, _BACKOFF_SECONDS_MAX)
+        time.sleep(backoff.next())

@@ -10,6 +10,7 @@ from operator import methodcaller
 from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2
+from proto.process.backoff import Backoff
 from proto.rules.task_listings import whole_listings
 
 OUTAGE_SECONDS_MAX = 60.0
@@ -33,7 +34,7 @@ def watch_tasks(
     CommandFailed when the cluster cannot be reached for OUTAGE_SECONDS_MAX."""
     request = deepcopy(request)
     request.changes_only = True
-    heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
+    heard, backoff = time.monotonic(), Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
     while True:
         now = time.monotonic()
         if now >= deadline:
@@ -42,7 +43,8 @@ def watch_tasks(
         try:
             replies = cluster.stream(asked, methodcaller("WatchTasks", request, timeout=seconds))
             for reply in whole_listings(replies):
-                heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
+                heard = time.monotonic()
+                backoff.reset()
                 yield reply
         except CommandFailed as failure:
             if failure.exit_code == EXIT_TIMED_OUT:
@@ -52,5 +54,4 @@ def watch_tasks(
                 raise
             cluster.reconnect()
         # Also where the server ended the stream by itself: its host shuts down, or no longer leads.
-        time.sleep(min(backoff, max(0.0, deadline - time.monotonic())))
-        backoff = min(backoff * 2, _BACKOFF_SECONDS_MAX)
+        time.sleep(min(backoff.next(), max(0.0, deadline - time.monotonic())))

@@ -38,6 +38,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
 from proto.process import beat
 from proto.process.side_loops import keep_running
+from proto.process.signals import Signal
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
@@ -103,7 +104,7 @@ class Agent:
         self._saved_counts = False
         self._told_s = trio.current_time()  # when the view was last told
         self._withdrawals = Withdrawals()
-        self._withdrawals_changed = trio.Event()
+        self._withdrawals_changed = Signal()
         self._unsaved = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._leaving = False
@@ -175,11 +176,10 @@ class Agent:
 
     def withdrawals_changed(self) -> trio.Event:
         """Set when `withdrawn` may answer otherwise than before."""
-        return self._withdrawals_changed
+        return self._withdrawals_changed.next
 
     def _note_withdrawals(self) -> None:
         self._withdrawals_changed.set()
-        self._withdrawals_changed = trio.Event()
 
     # ---- what stands in for the leader asks ----------------------------------------------------------
 

@@ -41,6 +41,7 @@ from proto.nodes_pb2 import Overload
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
+from proto.process.signals import Signal
 from proto.process.sockets import Sockets
 from proto.rules.paths import AddressOf, as_given
 from raft.errors import NotServed
@@ -114,13 +115,13 @@ class Leadership:
             zones_down_s={zone.name: zone.host_down_ms / 1000 for zone in timing.zones},
         )
         self._voter_replace_ms = timing.voter_replace_ms
-        self._changed = trio.Event()
+        self._changed = Signal()
         self._former: tuple[str, float] | None = None  # the leader before: node id, last heard
         self._has_led = False  # since this daemon's start
 
     async def wait_changed(self) -> None:
         """Returns at the next change of who leads, as far as this host knows."""
-        await self._changed.wait()
+        await self._changed.next.wait()
 
     def answer_pulse(self, data: bytes) -> bytes | None:
         """See Sessions."""
@@ -146,7 +147,6 @@ class Leadership:
 
     def _notify(self) -> None:
         self._changed.set()
-        self._changed = trio.Event()
 
     async def run(self, of_features: Sequence[Loop] = ()) -> None:
         """Leads whenever this host is elected, until cancelled. `of_features` run beside the leader's own loops."""

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from daemon.node.errors import Refused
 from daemon.node.process.watchdog import watched
 from proto.process import beat
+from proto.process.backoff import Backoff
 from proto.process.fault_boundary import FaultBoundary, RoundFaultBoundary
 from proto.process.side_loops import innermost, kind_and_place
 from raft.errors import NotServed
@@ -90,7 +91,7 @@ class Loops:
         async with trio.open_nursery() as nursery:
             if loop.wakes is not None:
                 nursery.start_soon(watch, loop.wakes)
-            back_off_s = BACK_OFF_S_MIN
+            backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
             while True:
                 changed, began_s = trio.Event(), trio.current_time()
                 try:
@@ -99,12 +100,11 @@ class Loops:
                     rests = loop.needed is not None and not loop.needed(self._store)
                 except Exception as error:
                     self._failed(loop.name, error)
-                    await trio.sleep(back_off_s)
-                    back_off_s = min(back_off_s * 2, BACK_OFF_S_MAX)
+                    await trio.sleep(backoff.next())
                     continue
                 if self.failing.pop(loop.name, None) is not None:
                     logger.info("%s: works again", loop.name)
-                back_off_s = BACK_OFF_S_MIN
+                backoff.reset()
                 if loop.boundary is not None and not loop.partial_rounds:
                     loop.boundary.end_round()
                 if rests:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from daemon.state.task_spec import named_mounts, spec_of
 from proto import objects_pb2 as objects
+from proto.process.backoff import delay_after
 from spec.words import duration_text
 
 ENDED_STATES = frozenset(
@@ -197,8 +198,7 @@ def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
 
 def backoff_ms(first_ms: int, attempt: int) -> int:
     """`first_ms` for the first attempt, doubled for each further one, at most five minutes."""
-    doublings = min(max(attempt - 1, 0), 32)
-    return min(first_ms << doublings, DELAY_MS_MAX) if first_ms < DELAY_MS_MAX else first_ms
+    return delay_after(attempt, first_ms, max(first_ms, DELAY_MS_MAX))
 
 
 def ending(task: objects.Task) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from proto.process.backoff import delay_after
+
 SILENCE_SECONDS_FIRST = 2.0
 SILENCE_SECONDS_MAX = 60.0
 SERVERS_MAX = 1024
@@ -43,8 +45,7 @@ class ServerHealth:
         if now < known.avoid_until:
             return  # questions that were under way together are one silence
         known.silences += 1
-        wait_seconds = SILENCE_SECONDS_FIRST * 2.0 ** min(known.silences - 1, 10)
-        known.avoid_until = now + min(wait_seconds, SILENCE_SECONDS_MAX)
+        known.avoid_until = now + delay_after(known.silences, SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX)
 
     def repeats_case(self, server: str) -> bool:
         known = self._servers.get(server)

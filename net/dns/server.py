@@ -13,6 +13,7 @@ from net.dns.udp import UdpService
 from net.dns.upstream import Upstream
 from net.dns_ports import DNS_PORT
 from net.model import Counters
+from proto.process.backoff import Backoff
 from proto.process.side_loops import innermost
 
 log = logging.getLogger(__name__)
@@ -34,20 +35,19 @@ class NameServer:
 
     async def serve(self, address: str) -> None:
         """Serves at an address until cancelled; what goes wrong is logged and tried again."""
-        wait_seconds = _REBIND_SECONDS_FIRST
+        backoff = Backoff(_REBIND_SECONDS_FIRST, _REBIND_SECONDS_MAX)
         while True:
             started = trio.current_time()
             try:
                 await self._serve_once(address)
             except* OSError as group:
                 if trio.current_time() - started > _REBIND_SECONDS_MAX:
-                    wait_seconds = _REBIND_SECONDS_FIRST
+                    backoff.reset()
                 error = innermost(group)
                 log.warning(
-                    "serve names at %s port %d: %s; next try in %.1f s", address, self._port, error, wait_seconds
+                    "serve names at %s port %d: %s; next try in %.1f s", address, self._port, error, backoff.delay
                 )
-            await trio.sleep(wait_seconds)
-            wait_seconds = min(wait_seconds * 2, _REBIND_SECONDS_MAX)
+            await trio.sleep(backoff.next())
 
     async def _serve_once(self, address: str) -> None:
         with (

@@ -24,6 +24,7 @@ import trio
 
 from net.model import PROBE_PORT, Encryption
 from net.probes import frame as frames
+from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
@@ -167,23 +168,22 @@ class ProbeSocket:
                     waiting.answered.set()
 
     async def _respond(self, family: int, task_status: trio.TaskStatus[None]) -> None:
-        wait_seconds = _RETRY_SECONDS_FIRST
+        backoff = Backoff(_RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX)
         started = False
         while True:
             try:
                 with _responder(family, self._port) as responder:
-                    wait_seconds = _RETRY_SECONDS_FIRST
+                    backoff.reset()
                     if not started:
                         started = True
                         task_status.started()
                     await self._answer_all(responder)
             except OSError as error:
-                log.warning("answer probes at UDP port %d: %s; next try in %.1f s", self._port, error, wait_seconds)
+                log.warning("answer probes at UDP port %d: %s; next try in %.1f s", self._port, error, backoff.delay)
             if not started:  # asking works all the same
                 started = True
                 task_status.started()
-            await trio.sleep(wait_seconds)
-            wait_seconds = min(2 * wait_seconds, _RETRY_SECONDS_MAX)
+            await trio.sleep(backoff.next())
 
     async def _answer_all(self, responder: plain_socket.socket) -> None:
         since_s, since_count, gathering = time.monotonic(), self._note_count, False

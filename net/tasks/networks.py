@@ -14,6 +14,7 @@ from typing import TypeVar
 import trio
 
 from net.tasks.interfaces import TaskInterfaces
+from proto.process.signals import Signal
 
 AT_ONCE_MAX = 4
 T = TypeVar("T")
@@ -30,7 +31,7 @@ class TaskNetworks:
         self._gathering = trio.Lock()
         self._busy: dict[str, trio.Lock] = {}
         self._admitted: Collection[str] = ()
-        self._admission = trio.Event()
+        self._admission = Signal()
 
     def close(self) -> None:
         """Of what is idle; repeatable, and work may go on afterwards."""
@@ -41,12 +42,11 @@ class TaskNetworks:
         """The rules of this host let others reach these tasks, and no others."""
         self._admitted = task_ids
         self._admission.set()
-        self._admission = trio.Event()
 
     async def admitted(self, task_id: str) -> None:
         """Returns when a task was admitted."""
         while task_id not in self._admitted:
-            await self._admission.wait()
+            await self._admission.next.wait()
 
     async def with_one(self, task_id: str, work: Callable[[TaskInterfaces], T]) -> T:
         """For work on one task only; raises what `work` raises."""

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import trio
 
+from proto.process.backoff import Backoff
+
 logger = logging.getLogger(__name__)
 
 BACK_OFF_S_MIN = 0.1
@@ -23,12 +25,13 @@ _failing: dict[str, tuple[float, str]] = {}  # by name: since when, and the last
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     """Calls `run` again after each error, until it returns or is cancelled."""
-    first_s, back_off_s, logged = 0.0, BACK_OFF_S_MIN, ""
+    first_s, backoff, logged = 0.0, Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX), ""
 
     async def forget() -> None:
-        nonlocal back_off_s, logged
+        nonlocal logged
         await trio.sleep(STEADY_S)
-        back_off_s, logged = BACK_OFF_S_MIN, ""
+        logged = ""
+        backoff.reset()
         _failing.pop(name, None)
 
     try:
@@ -49,8 +52,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
                 if words != logged:
                     logger.exception("%s: %s; starting it again", name, words)
                 logged = words
-            await trio.sleep(back_off_s)
-            back_off_s = min(2 * back_off_s, BACK_OFF_S_MAX)
+            await trio.sleep(backoff.next())
     finally:
         _failing.pop(name, None)
 

@@ -22,7 +22,9 @@ from grpc import aio
 
 from proto import containerd_pb2 as api
 from proto.process import beat
+from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
+from proto.process.signals import Signal
 from runtime import errors
 
 log = logging.getLogger(__name__)
@@ -61,7 +63,7 @@ class Connection:
         self._channel: aio.Channel | None = None
         self._methods: dict[tuple[str, str], Any] = {}
         self._ready = trio.Event()
-        self._changed = trio.Event()
+        self._changed = Signal()
         self._under_way: set[object] = set()  # one for each call
         self._calling = trio.lowlevel.ParkingLot()
         self.leases: set[str] = set()  # whose blocks run
@@ -73,7 +75,7 @@ class Connection:
         """Keeps connected until cancelled. `on_connected` is called each time that the stream of
         events is known to flow: everything from then on is an event, everything before must be listed; and when
         a containerd that hung answers again."""
-        wait_ms = RECONNECT_WAIT_MS_MIN
+        backoff = Backoff(RECONNECT_WAIT_MS_MIN, RECONNECT_WAIT_MS_MAX)
         while True:
             connected = False
             try:
@@ -91,8 +93,8 @@ class Connection:
                             on_event(envelope)
             except* (errors.RuntimeFailure, OSError) as group:
                 self._lost(str(group.exceptions[0]))
-            wait_ms = RECONNECT_WAIT_MS_MIN if connected else min(wait_ms * 2, RECONNECT_WAIT_MS_MAX)
-            await trio.sleep(wait_ms / 1000)
+            backoff.record(succeeded=connected)
+            await trio.sleep(backoff.delay / 1000)
 
     async def unary(
         self,
@@ -199,7 +201,7 @@ class Connection:
 
     async def wait_changed(self) -> None:
         """Returns when `healthy` has changed."""
-        await self._changed.wait()
+        await self._changed.next.wait()
 
     async def wait_healthy(self) -> None:
         """Returns once containerd answers; waits without limit."""
@@ -324,7 +326,6 @@ class Connection:
         else:
             self._ready = trio.Event()
         self._changed.set()
-        self._changed = trio.Event()
 
     async def _greeted(self, stream: Any) -> api.Envelope:
         """Publishes greetings until the subscription delivers one."""

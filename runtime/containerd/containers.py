@@ -13,6 +13,7 @@ import trio
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from proto import containerd_pb2 as api
+from proto.process.backoff import Backoff
 from runtime.cgroups import Groups, first_process
 from runtime.containerd.connection import Connection
 from runtime.containerd.runtimes import OciRuntime
@@ -189,14 +190,14 @@ class Containers:
             if not isinstance(error, NotPossible):
                 log.debug("container %s is not deleted at once: %s", container_id, error)
         deadline = trio.current_time() + KILL_WAIT_MS_MAX / 1000
-        wait_ms = KILL_POLL_MS_MIN
+        backoff = Backoff(KILL_POLL_MS_MIN, KILL_POLL_MS_MAX)
         while True:
             try:
                 # The end of its first process ends all of a process id namespace.
                 await self.kill(container_id, 9)
             except RuntimeFailure as error:
                 log.debug("container %s: %s", container_id, error)
-            await self._until_stopped(container_id, wait_ms)
+            await self._until_stopped(container_id, backoff.delay)
             try:
                 await self._connection.do("tasks.v1.Tasks/Delete", request)
                 return
@@ -205,7 +206,7 @@ class Containers:
             except RuntimeFailure:
                 if trio.current_time() > deadline:
                     raise
-            wait_ms = min(wait_ms * 2, KILL_POLL_MS_MAX)
+            backoff.increase()
 
     async def _until_stopped(self, container_id: str, wait_ms: int) -> None:
         """Waits for the end of the task, at most `wait_ms`; each kill costs a process, waiting does not."""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import trio
 
+from proto.process.signals import Signal
 from runtime.containerd import fifos as fifo
 from runtime.logs import format as log_format
 from runtime.logs.files import LogFiles
@@ -50,7 +51,7 @@ class LiveLog:
         ] = {}  # and how long they may stall
         self.scope = trio.CancelScope()
         self.lock = trio.Lock()
-        self.changed = trio.Event()
+        self.changed = Signal()
         self.ended = trio.Event()
         self.lost_bytes = 0  # that the disk did not take, since it last took some
         self.files: LogFiles | None = None  # None: nothing is kept
@@ -121,7 +122,6 @@ class LiveLog:
 
     def wake(self) -> None:
         self.changed.set()
-        self.changed = trio.Event()
 
     @property
     def left_out_lines(self) -> int:

@@ -230,7 +230,7 @@ class TaskLogs:
         if live is None and (held := self._held.get(task_id)) is not None:
             parts = (part for container_id, part in self._live.items() if log_ids.task_of(container_id) == task_id)
             return next((part.changed for part in parts), held)
-        return live.changed if live else None
+        return live.changed.next if live else None
 
     async def ids(self) -> Sequence[str]:
         """Tasks that have a log."""

@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from proto.host_pb2 import LogLine
+from proto.process.backoff import Backoff
 from runtime.logs import reader as log_reader
 from runtime.logs import receivers as log_receiver
 from runtime.logs.receivers import Place, Receiver
@@ -111,7 +112,7 @@ class LogShipping:
 
     async def _bring(self, task_id: str, lines: Sequence[LogLine], shipment: Shipment, sender: Sender) -> None:
         """Until they are there, with longer and longer rests."""
-        rest_s, said = RETRY_S_MIN, False
+        backoff, said = Backoff(RETRY_S_MIN, RETRY_S_MAX), False
         while True:
             try:
                 with trio.fail_after(SEND_S_MAX):
@@ -125,8 +126,7 @@ class LogShipping:
                 if not said and trio.current_time() - shipment.failing_since_s >= SAY_S:
                     said = True
                     self._say(task_id, f"{_name(shipment)} takes nothing: {shipment.error}; lines wait here")
-                await trio.sleep(rest_s)
-                rest_s = min(RETRY_S_MAX, rest_s * 2)
+                await trio.sleep(backoff.next())
             else:
                 if said:
                     self._say(task_id, f"{_name(shipment)} takes lines again")

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import email.utils
 
+from proto.process.backoff import delay_after
+
 TRIES_MAX = 5  # without a byte between them
 WAIT_S_MIN = 0.5
 WAIT_S_MAX = 15.0
@@ -17,7 +19,7 @@ REPEATED_STATUSES = frozenset({408, 425, 429, 500, 502, 503, 504})
 
 def wait_s(attempt: int, chance: float) -> float:
     """Before attempt + 1, where nothing was asked for: doubles, and is spread by `chance` (0..1) over its half."""
-    return min(WAIT_S_MIN * 2.0 ** (attempt - 1), WAIT_S_MAX) * (0.5 + chance / 2)
+    return delay_after(attempt, WAIT_S_MIN, WAIT_S_MAX) * (0.5 + chance / 2)
 
 
 def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:

@@ -27,7 +27,7 @@ cd /
 """
 LOADS_THE_PAGE = """import sys
 sys.path.insert(0, sys.argv[1])
-import cli.commands.ui.team, web.files
+import web.main, web.files
 assert (web.files.FOLDER / "index.html").is_relative_to(sys.argv[1]) and (web.files.FOLDER / "index.html").exists()"""
 INSTALLED = (
     "/etc/fairway/fairwayd.toml",

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import NamedTuple, cast
 
-import trio
-
 from proto.audit_pb2 import AuditPage, AuditRecord
+from proto.process.signals import Signal
 from raft.store import ChangeBatch, Store
 
 TABLE = "audit"
@@ -39,10 +38,10 @@ class AuditIndex:
     def __init__(self, store: Store) -> None:
         self.store = store
         self._revision = -1
-        self._followed = trio.Event()
+        self._followed = Signal()
         self.entries: list[Entry] = []
         self.size_bytes = 0
-        self.added = trio.Event()
+        self.added = Signal()
 
     async def run(self) -> None:
         """Follows the store until cancelled."""
@@ -55,7 +54,7 @@ class AuditIndex:
         """Returns when it has all that the store has now."""
         revision = self.store.revision
         while self._revision < revision:
-            await self._followed.wait()
+            await self._followed.next.wait()
 
     def has_more(self, revision: int) -> bool:
         return bool(self.entries) and self.entries[-1].revision > revision
@@ -88,14 +87,12 @@ class AuditIndex:
             self._append(cast(AuditRecord, change.after) for change in changes if change.after is not None)
             self._revision = batch.revision
         self._followed.set()
-        self._followed = trio.Event()
 
     def _append(self, records: Iterable[AuditRecord]) -> None:
         if new := sorted(map(_entry, records)):
             self.entries += new
             self.size_bytes += sum(entry.size_bytes for entry in new)
             self.added.set()
-            self.added = trio.Event()
 
 
 def _entry(record: AuditRecord) -> Entry:

@@ -25,6 +25,7 @@ from daemon.node.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.process import beat, durable
+from proto.process.backoff import Backoff
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.runtime import Runtime
 from storage.errors import StorageFailure
@@ -95,7 +96,7 @@ class Collector:
         """Until cancelled."""
         await trio.to_thread.run_sync(self._load)
         next_full_s = saved_s = trio.current_time()
-        next_round_s, fruitless_s = next_full_s + FIRST_ROUND_S, FRUITLESS_S
+        next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(FRUITLESS_S, FRUITLESS_S_MAX)
         while True:
             calm = False
             try:
@@ -106,13 +107,13 @@ class Collector:
                 calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.CALM_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # nobody can say what is needed
-                    next_full_s = now_s + fruitless_s
+                    next_full_s = now_s + backoff.delay
                     self._seen = await self._observer.items(self._need(), self._now_unix_ms())
                 elif self._settled() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
                     next_round_s = now_s + ROUND_S
                     done = await self._round()
-                    next_full_s = trio.current_time() + (0 if done else fruitless_s)
-                    fruitless_s = FRUITLESS_S if done else min(2 * fruitless_s, FRUITLESS_S_MAX)
+                    next_full_s = trio.current_time() + (0 if done else backoff.delay)
+                    backoff.record(succeeded=done)
                 self._report(systems)
                 if now_s - saved_s >= SAVE_S:
                     saved_s = now_s

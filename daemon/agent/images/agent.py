@@ -30,6 +30,7 @@ from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer
 from proto.process import beat
+from proto.process.backoff import Backoff
 from runtime.errors import RuntimeFailure, Unavailable
 from runtime.images.manifests import Blob
 from runtime.images.space import ImageSpaces
@@ -101,7 +102,7 @@ class ImageAgent:
 
     async def run(self) -> None:
         """Until cancelled."""
-        retry_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             self._wake = trio.Event()
             try:
@@ -109,8 +110,8 @@ class ImageAgent:
             except Exception as error:
                 logger.warning("images: %s", error)
                 complete = False
-            retry_s = RETRY_S_MIN if complete else min(2 * retry_s, RETRY_S_MAX)
-            with trio.move_on_at(beat.due(LOOK_INTERVAL_S) if complete else trio.current_time() + retry_s):
+            backoff.record(succeeded=complete)
+            with trio.move_on_at(beat.due(LOOK_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:

@@ -16,6 +16,7 @@ from net.errors import NetworkError
 from net.firewall.faults import PLANNER as FIREWALL
 from net.network import Network
 from proto import objects_pb2 as objects
+from proto.process.backoff import Backoff
 from proto.process.fault_boundary import RetrySchedule
 from proto.process.side_loops import keep_running
 
@@ -64,21 +65,21 @@ class NetworkAgent:
 
     async def _keep_applied(self) -> None:
         await self._wait_for_leader()
-        back_off_s = BACK_OFF_S_MIN
+        backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
         while True:
             self._wake = trio.Event()
             try:
                 with watched("network"):
                     await self._apply()
-                back_off_s = BACK_OFF_S_MIN
+                backoff.reset()
                 self.error = ""
             except Exception as error:
                 is_new, self.error = str(error) != self.error, str(error)
                 is_bug = not isinstance(error.__cause__ or error, NetworkError | OSError)
                 logger.error("the network is not as it should be: %s", error, exc_info=is_bug and is_new)
-                with trio.move_on_after(back_off_s):
+                with trio.move_on_after(backoff.delay):
                     await self._wake.wait()
-                back_off_s = min(2 * back_off_s, BACK_OFF_S_MAX)
+                backoff.increase()
                 continue
             await trio.sleep(INTERVAL_S_MIN)
             with trio.move_on_at(self._retries.due_s):

@@ -26,6 +26,7 @@ from daemon.node.rpc.errors import is_removal
 from daemon.node.rpc.peers import Peers
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
 from proto.process import beat
+from proto.process.backoff import Backoff, delay_after
 from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
@@ -92,7 +93,7 @@ class _Session:
     pulse_key: bytes = field(default=b"", repr=False)
     pulse_number: int = 0
     pulses_from_s: float = float("-inf")
-    pulse_pause_s: float = PULSE_PAUSE_S_MIN
+    pulse_backoff: Backoff[float] = field(default_factory=lambda: Backoff(PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX))
     pulse_missed: bool = False  # and the stream has not answered since
 
 
@@ -167,7 +168,7 @@ class LeaderConnection:
         if self._lengthened_ms and (failures or not self._fell_silent):
             least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
-            most_s = min(RETRY_S_MIN * 2.0 ** min(failures, 16), RETRY_S_MAX)
+            most_s = delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)
             least_s = most_s / 2
         return random.uniform(least_s, most_s)  # noqa: S311
 
@@ -285,7 +286,8 @@ class LeaderConnection:
         self._host.acknowledged(sent_s, instruction.leader_unix_ms)
         if session.pulse_missed and trio.current_time() - sent_s > self._heartbeat_s * PULSE_WAIT_HEARTBEATS:
             # The leader was slow, and no firewall in the way: the stream would only cost it more.
-            session.pulses_from_s, session.pulse_pause_s = float("-inf"), PULSE_PAUSE_S_MIN
+            session.pulses_from_s = float("-inf")
+            session.pulse_backoff.reset()
         session.pulse_missed = False
 
     async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
@@ -341,10 +343,10 @@ class LeaderConnection:
         if answer is None or answer.number != pulse.number:
             if unacknowledged or session.instruction_count != pulse.instruction_count:
                 return False  # it has crossed a message on the stream, which says nothing of its path
-            session.pulse_missed, session.pulses_from_s = True, sent_s + session.pulse_pause_s
-            session.pulse_pause_s = min(2 * session.pulse_pause_s, PULSE_PAUSE_S_MAX)
+            session.pulse_missed, session.pulses_from_s = True, sent_s + session.pulse_backoff.delay
+            session.pulse_backoff.increase()
             return False
-        session.pulse_pause_s = PULSE_PAUSE_S_MIN
+        session.pulse_backoff.reset()
         session.silence.deadline = trio.current_time() + self._silence_s_max
         self._host.acknowledged(sent_s, answer.leader_unix_ms)
         if session.instruction_count == pulse.instruction_count:  # else the stream has said something newer

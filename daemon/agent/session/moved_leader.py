@@ -5,6 +5,7 @@ from __future__ import annotations
 import trio
 
 from daemon.agent.session.connection import Leader
+from proto.process.signals import Signal
 
 BELIEVED_S_MAX = 5.0  # until then its new address has come with the state
 
@@ -15,13 +16,12 @@ class MovedLeader:
     def __init__(self) -> None:
         self._place: Leader | None = None
         self._until_s = 0.0
-        self._changed = trio.Event()
+        self._changed = Signal()
 
     def note(self, leader: Leader) -> None:
         """The leader has told where it is."""
         self._place, self._until_s = leader, trio.current_time() + BELIEVED_S_MAX
         self._changed.set()
-        self._changed = trio.Event()
 
     def better(self, known: Leader | None) -> Leader | None:
         """Where the leader is, as otherwise `known`; what it said counts as long as nobody else is known to lead."""
@@ -31,4 +31,4 @@ class MovedLeader:
 
     async def wait_changed(self) -> None:
         """Returns when a leader has told a new place."""
-        await self._changed.wait()
+        await self._changed.next.wait()

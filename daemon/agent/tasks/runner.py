@@ -22,6 +22,7 @@ from daemon.state.disk_use import stop_message
 from daemon.state.tasks import Restart
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
+from proto.process.backoff import Backoff
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 from spec.zones import is_kept
 
@@ -192,7 +193,7 @@ class TaskRunner:
 
     async def run(self) -> None:
         """Steps until nothing of the task is left on the host; `gone` is true then."""
-        back_off_s = BACK_OFF_S_MIN
+        backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
         while True:
             self._wake = trio.Event()
             step = self._next_step()
@@ -200,7 +201,7 @@ class TaskRunner:
                 break
             try:
                 await self._apply(step)
-                back_off_s = BACK_OFF_S_MIN
+                backoff.reset()
             except Exception as error:
                 logger.warning("task %s: %s: %s", self.task.meta.name, step.value, _innermost(error))
                 if step is Step.START or (step is Step.RESTART and self._restart is None):
@@ -208,9 +209,9 @@ class TaskRunner:
                     self.status.keeps_data = self._host.keeps_data(self.task)
                     await self._end_or_restart(objects.TASK_STATE_FAILED, f"{error}", ran=False)
                     continue
-                with trio.move_on_after(back_off_s):
+                with trio.move_on_after(backoff.delay):
                     await self._wake.wait()
-                back_off_s = min(back_off_s * 2, BACK_OFF_S_MAX)
+                backoff.increase()
         self.gone = True
         if self.status.state not in ENDED:
             self._end(objects.TASK_STATE_EXITED, "stopped")

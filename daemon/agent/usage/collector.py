@@ -19,6 +19,7 @@ from daemon.node.host.view import HostView
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.process import beat, clock
+from proto.process.signals import Signal
 from runtime.cgroups import Groups
 from runtime.inside.usage import Counters, Traffic, read_counters
 
@@ -54,7 +55,7 @@ class UsageCollector:
         self._cpu_s: Mapping[str, float] = {}
         self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
         self._listeners: list[Listener] = []
-        self._sampled = trio.Event()
+        self._sampled = Signal()
         self._looked: UsageSample | None = None
         self._looking = trio.Lock()
         self._began_unix_ms = clock.unix_ms()
@@ -68,7 +69,7 @@ class UsageCollector:
         self._listeners.append(listener)
 
     async def next_sample(self) -> UsageSample:
-        await self._sampled.wait()
+        await self._sampled.next.wait()
         assert self.latest is not None
         return self.latest
 
@@ -77,7 +78,6 @@ class UsageCollector:
         while True:
             self.latest = sample = await self._sample()
             self._sampled.set()
-            self._sampled = trio.Event()
             for listener in self._listeners:
                 try:
                     listener(sample)

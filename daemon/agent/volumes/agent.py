@@ -12,10 +12,11 @@ from daemon.agent.session.connection import Leader
 from daemon.agent.tasks.volumes import FenceKill, TaskVolume
 from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import LOOK_S, Primary, usable
-from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
+from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, words
 from daemon.state.claims import copy_on, live_copies
 from proto.objects_pb2 import Volume
 from proto.process import clock
+from proto.process.signals import Signal
 from proto.storage_pb2 import Claim
 from spec.zones import is_kept
 from storage.errors import StorageFailure

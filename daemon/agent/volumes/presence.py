@@ -13,9 +13,10 @@ from pathlib import Path
 import trio
 
 from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
-from daemon.agent.volumes.role import RETRY_S, Host, Signal
+from daemon.agent.volumes.role import RETRY_S, Host
 from proto.objects_pb2 import Volume
 from proto.process import beat
+from proto.process.signals import Signal
 from proto.storage_pb2 import VolumeReport
 from raft.features import DATA_LEVEL
 from spec.volumes.storage import SEARCHING, missing_words

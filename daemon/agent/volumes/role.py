@@ -22,6 +22,7 @@ from daemon.node.rpc.peers import Peers
 from daemon.state.claims import copy_on
 from proto.objects_pb2 import Volume
 from proto.process import clock
+from proto.process.signals import Signal
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
 from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name
 from storage.drivers.driver import Driver
@@ -42,17 +43,6 @@ def words(error: BaseException) -> str:
     if not isinstance(error, EXPECTED):
         logger.error("unexpected failure of a volume", exc_info=error)
     return (error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)) or type(error).__name__
-
-
-class Signal:
-    """Wakes all who wait."""
-
-    def __init__(self) -> None:
-        self.next = trio.Event()
-
-    def set(self) -> None:
-        self.next.set()
-        self.next = trio.Event()
 
 
 @dataclass

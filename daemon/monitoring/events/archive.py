@@ -25,6 +25,7 @@ from daemon.monitoring.events.plan import events_of
 from daemon.node.errors import Kind, Refused
 from proto.objects_pb2 import Event
 from proto.process import clock
+from proto.process.signals import Signal
 from raft.store import Store
 
 logger = logging.getLogger(__name__)
@@ -57,7 +58,7 @@ class EventArchive:
         self._unwritten_count = 0
         self._failing = False
         self.revision = store.revision  # up to which it has followed the store
-        self.changed = trio.Event()
+        self.changed = Signal()
         self.gap_opened = trio.Event()
         self.filled = trio.Event()  # the other voters were asked since the last gap opened
 
@@ -72,14 +73,13 @@ class EventArchive:
                 self._keep(span, [((batch.revision, position), event) for position, event in enumerate(events)])
                 self._log.add(events)
             self.changed.set()
-            self.changed = trio.Event()
 
     async def write(self) -> None:
         """Until cancelled, and then once more."""
         try:
             while True:
                 while not self._unwritten_count:
-                    await self.changed.wait()
+                    await self.changed.next.wait()
                 await trio.sleep(WRITE_INTERVAL_S if await self._flush() else RETRY_S)
         finally:
             with trio.move_on_after(RETRY_S, shield=True):
@@ -92,7 +92,7 @@ class EventArchive:
         revision = self._store.revision
         with trio.move_on_after(FILL_WAIT_S_MAX):
             while self.revision < revision:
-                await self.changed.wait()
+                await self.changed.next.wait()
             await self.filled.wait()
 
     async def read(

@@ -13,6 +13,7 @@ from daemon.monitoring.events.archive import EventArchive
 from daemon.node.errors import Refused
 from proto import objects_pb2 as objects
 from proto.events_pb2 import ReadEventsReply, ReadEventsRequest, RevisionRange
+from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
 
 ASK_S_MAX = 5.0
@@ -22,17 +23,17 @@ RETRY_S_MIN, RETRY_S_MAX = 1.0, 600.0  # a voter that is down may be the only on
 
 async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
     """Until cancelled."""
-    wait_s = RETRY_S_MIN
+    backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
     while True:
         archive.gap_opened, done = trio.Event(), False
         with contextlib.suppress(Refused):
             answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
-            done = not await archive.gaps() or (all(answered) and wait_s >= CATCH_UP_S)
+            done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)
         if not archive.gap_opened.is_set():
             archive.filled.set()
-        with trio.move_on_after(math.inf if done else wait_s):
+        with trio.move_on_after(math.inf if done else backoff.delay):
             await archive.gap_opened.wait()
-        wait_s = RETRY_S_MIN if archive.gap_opened.is_set() else min(2 * wait_s, RETRY_S_MAX)
+        backoff.record(succeeded=archive.gap_opened.is_set())
         await trio.sleep(0 if not archive.filled.is_set() else RETRY_S_MIN)
 
 

@@ -7,10 +7,9 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-import trio
-
 from daemon.state.history import owner_of_event
 from proto import objects_pb2 as objects
+from proto.process.signals import Signal
 from raft.schema import Owner
 
 EVENTS_MAX = 10_000
@@ -64,7 +63,7 @@ class EventLog:
 
     def __init__(self) -> None:
         self._events = EventQueue(EVENTS_MAX)
-        self.changed = trio.Event()
+        self.changed = Signal()
 
     def add(self, events: list[objects.Event]) -> None:
         """Takes events in and wakes who waits for `changed`."""
@@ -72,7 +71,6 @@ class EventLog:
             return
         self._events.extend(events)
         self.changed.set()
-        self.changed = trio.Event()
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
         """As `EventQueue.after`."""

@@ -15,6 +15,7 @@ from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
 from proto.process import clock
+from proto.process.signals import Signal
 from proto.webhooks_pb2 import Notice, Webhook
 from spec.webhooks import gets_alerts
 
@@ -31,7 +32,7 @@ class AlertSender:
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        self._changed = trio.Event()
+        self._changed = Signal()
 
     def loops(self) -> list[Loop]:
         return [
@@ -42,12 +43,11 @@ class AlertSender:
     async def _record(self) -> None:
         await self._context.leading().writer.commit(plan_notices)
         self._changed.set()
-        self._changed = trio.Event()
 
     async def _serve(self, webhook_id: str) -> None:
         store, failures, repeat_at_s = self._context.store, 0, 0.0
         while (webhook := store.get(Webhook, webhook_id)) is not None:
-            changed, repeats = self._changed, webhook.type == Webhook.TYPE_ALERTMANAGER
+            changed, repeats = self._changed.next, webhook.type == Webhook.TYPE_ALERTMANAGER
             repeat = repeats and trio.current_time() >= repeat_at_s
             found = due(store, webhook, clock.unix_ms(), repeat)
             if found.messages:
@@ -103,4 +103,4 @@ class AlertSender:
         with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):
             await trio.sleep(max(failure.retry_after_s, PACE_S))
             while notices() <= known:
-                await self._changed.wait()
+                await self._changed.next.wait()

@@ -69,7 +69,7 @@ class WebhookSender:
         _, position = self._events.after(0)
         async with trio.open_nursery() as nursery:
             while True:
-                changed = self._events.changed
+                changed = self._events.changed.next
                 events, position = self._events.after(position)
                 if self._context.leadership.current is not None:
                     for webhook in self._context.store.table(Webhook):
@@ -117,7 +117,7 @@ class AuditSender:
     async def _send_all(self, webhook_id: str) -> None:
         context, index, revision, failures = self._context, self._index, 0, 0
         while (webhook := context.store.get(Webhook, webhook_id)) is not None:
-            added, revision = index.added, max(revision, webhook.audit_revision)
+            added, revision = index.added.next, max(revision, webhook.audit_revision)
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
                 answer = await deliver(context, webhook, Message(records=page.records))

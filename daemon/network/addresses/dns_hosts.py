@@ -11,6 +11,7 @@ from daemon.state.leases import FLOATING_PREFIX, lease_id
 from daemon.state.routes import serves_ingress
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
+from proto.process.backoff import delay_after
 from proto.rules.paths import address_from, is_stretched
 from raft.store import Store
 
@@ -61,7 +62,7 @@ class HostChoice:
             if node_id not in well and node_id not in self._return_s:
                 at_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
                 again = now_s - at_s < hold_s + RETURN_S_MAX
-                self._dropped[node_id] = now_s, min(2 * hold_s, RETURN_S_MAX) if again else RETURN_S
+                self._dropped[node_id] = now_s, delay_after(2, hold_s, RETURN_S_MAX) if again else RETURN_S
                 self._return_s[node_id] = None
         for node_id, (_, hold_s) in list(self._dropped.items()):
             if node_id not in store.table(objects.Node):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from proto.process.backoff import Backoff
+
 CONFIRM_S = 30.0  # after a change: a request of the last leader, or of another region, may have arrived later
 REPEAT_S = 300.0  # repairs what was changed by hand
 RETRY_S_MIN, RETRY_S_MAX = 2.0, 120.0
@@ -15,7 +17,7 @@ class Runs:
     def __init__(self) -> None:
         self._tried: Sequence[str] | None = None
         self._done: Sequence[str] | None = None
-        self._next_s = self._retry_s = 0.0
+        self._next_s, self._backoff = 0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)
 
     def due_at_s(self, wanted: Sequence[str]) -> float:
         """Never with nothing to name. A change does not wait for the retry of another list."""
@@ -26,8 +28,7 @@ class Runs:
     def succeeded(self, wanted: Sequence[str], now_s: float) -> None:
         self._next_s = now_s + (REPEAT_S if wanted == self._done else CONFIRM_S)
         self._tried = self._done = wanted
-        self._retry_s = 0.0
+        self._backoff.reset()
 
     def failed(self, wanted: Sequence[str], now_s: float) -> None:
-        self._retry_s = min(max(2 * self._retry_s, RETRY_S_MIN), RETRY_S_MAX)
-        self._tried, self._done, self._next_s = wanted, None, now_s + self._retry_s
+        self._tried, self._done, self._next_s = wanted, None, now_s + self._backoff.next()

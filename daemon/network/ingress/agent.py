@@ -27,7 +27,9 @@ from net.proxy.process import Envoy
 from net.proxy.proxy import NotAccepted, Postponed, Proxy
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
+from proto.process.backoff import Backoff
 from proto.process.fault_boundary import Inconclusive, Rejected, RetrySchedule
+from proto.process.signals import Signal
 from runtime.oci.mount_trees import unmount
 from storage.errors import StorageFailure
 
@@ -59,8 +61,8 @@ class ProxyAgent:
         self._planner, self._retries = self._new_planner(), RetrySchedule()
         self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
         self._applied: DesiredProxy | None = None
-        self._fetch_at_s, self._fetch_back_off_s = 0.0, FETCH_BACK_OFF_S_MIN
-        self._wake, self._passed = trio.Event(), trio.Event()
+        self._fetch_at_s, self._fetch_backoff = 0.0, Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
+        self._wake, self._passed = trio.Event(), Signal()
         self._running, self._over = trio.CancelScope(), trio.Event()
         reports.proxy(0 if settings.folder.exists() else None)
 
@@ -86,7 +88,9 @@ class ProxyAgent:
                 self._wake = trio.Event()
                 used = await self._pass()
                 await trio.sleep(INTERVAL_S_MIN)
-                wait_s = min(LOOK_INTERVAL_S, self._fetch_back_off_s) if self._secrets.outdated() else LOOK_INTERVAL_S
+                wait_s = (
+                    min(LOOK_INTERVAL_S, self._fetch_backoff.delay) if self._secrets.outdated() else LOOK_INTERVAL_S
+                )
                 with trio.move_on_after(wait_s if used else math.inf):
                     await self._wake.wait()
         self._over.set()
@@ -112,7 +116,7 @@ class ProxyAgent:
                     break
                 progress("waits for its routes in the mesh")
                 with trio.move_on_after(0.1):  # the kernel's part may come last
-                    await self._passed.wait()
+                    await self._passed.next.wait()
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
 
@@ -126,7 +130,7 @@ class ProxyAgent:
                 if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
                     return
                 with trio.move_on_after(0.1):
-                    await self._passed.wait()
+                    await self._passed.next.wait()
 
     async def _wait_for_leader(self) -> None:
         """Or for the end of a proxy that was running: then the saved view is better than none."""
@@ -156,7 +160,7 @@ class ProxyAgent:
             died = self._proxy is not None and self._proxy.is_missing()
             if desired != self._applied or desired is None or died or self.error or retry or self._secrets.outdated():
                 await self._apply(desired, retry and bool(self._planner.faults))
-            if self._secrets.outdated() and self._fetch_back_off_s > LOOK_INTERVAL_S:
+            if self._secrets.outdated() and self._fetch_backoff.delay > LOOK_INTERVAL_S:
                 error = "no voter has sent the keys and files that the proxy needs"
         except (NetworkError, StorageFailure, OSError) as failure:
             error = str(failure)
@@ -174,7 +178,6 @@ class ProxyAgent:
         # Also after an error: one broken proxy must not hold up every task that is to stop.
         self._reports.proxy(revision if desired is not None else None)
         self._passed.set()
-        self._passed = trio.Event()
         with contextlib.suppress(NetworkError, OSError):
             await self.traffic.sample(self._proxy.counting() if self._proxy is not None else None)
         return desired is not None or bool(error)
@@ -211,9 +214,8 @@ class ProxyAgent:
         if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
             while await self._secrets.fetch():  # what has come may show that more is needed
                 wanted = await self._planned(desired, retry)
-            longer = min(2 * self._fetch_back_off_s, FETCH_BACK_OFF_S_MAX)
-            self._fetch_back_off_s = longer if self._secrets.outdated() else FETCH_BACK_OFF_S_MIN
-            self._fetch_at_s = trio.current_time() + self._fetch_back_off_s
+            self._fetch_backoff.record(succeeded=not self._secrets.outdated())
+            self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
         self._secrets.outlast_reboot = desired is not None and _serves_kept_tasks(desired)
         return wanted

@@ -56,13 +56,13 @@ class TunnelAgent:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Has started once nothing for other sites can leave in the clear. The device outlasts it."""
         try:
-            changed = self.paths.changed
+            changed = self.paths.changed.next
             await self._pass()
             task_status.started()
             while True:
                 with trio.move_on_at(self._check_at_s if self._tunnel is not None else math.inf):
                     await changed.wait()
-                changed = self.paths.changed
+                changed = self.paths.changed.next
                 if rerouted := await self._pass():
                     await self.rerouted(rerouted)
         finally:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
-import trio
-
 from daemon.network.sites.roster import roster_of
 from daemon.node.host.view import HostView
 from net.keyed import Keyed
 from proto import objects_pb2 as objects
 from proto.paths_pb2 import SiteRoster
+from proto.process.signals import Signal
 from proto.rules.paths import Path, is_stretched, path_between, site_address, site_pool
 
 WITNESSES_MAX = 4
@@ -29,7 +28,7 @@ class Paths:
         self.sites: objects.Sites | None = None  # None: the cluster is not stretched
         self.nodes = Keyed(node_key)
         self.complete = False  # else `nodes` are only those of the roster
-        self.changed = trio.Event()  # then replaced
+        self.changed = Signal()
         self._cluster_id = cluster_id
         self._view = view
         self._roster = roster
@@ -122,4 +121,3 @@ class Paths:
         self._voting.difference_update(map(node_key, removed))
         self._voting.update(node.meta.id for node in put if node.voter)
         self.changed.set()
-        self.changed = trio.Event()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 
 from proto import objects_pb2 as objects
+from proto.process.backoff import delay_after
 
 RETRY_MS_MIN = 10_000
 RETRY_MS_MAX = 3_600_000
@@ -32,8 +33,7 @@ def renewal_due_unix_ms(begins_unix_ms: int, expires_unix_ms: int, jitter: float
 def retry_wait_ms(failures: int, left_ms: int, jitter: float) -> int:
     """The wait after the `failures`-th failure in a row: doubles from RETRY_MS_MIN to RETRY_MS_MAX, never
     more than a tenth of what is left, at least RETRY_MS_MIN; `jitter` (0 to 1) takes off up to a half."""
-    doubled_ms = RETRY_MS_MIN << min(max(failures - 1, 0), 20)
-    wait_ms = min(doubled_ms, RETRY_MS_MAX, max(RETRY_MS_MIN, left_ms // 10))
+    wait_ms = min(delay_after(failures, RETRY_MS_MIN, RETRY_MS_MAX), max(RETRY_MS_MIN, left_ms // 10))
     return max(RETRY_MS_MIN, round(wait_ms * (1 - jitter / 2)))
 
 

@@ -19,6 +19,7 @@ from daemon.operations.join.client import cas_at
 from daemon.operations.join.discovery import Finder
 from proto.control_pb2 import JoinClusterRequest
 from proto.process import beat, clock
+from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 from spec.encodings import NotText, read_text
 
@@ -48,13 +49,13 @@ class AutoJoin:
     ) -> None:
         """Until cancelled. `wait_outside` returns when the host is in no cluster, with what keeps it from
         joining, if anything. `join` raises Refused."""
-        pause_s = LOOK_S
+        backoff = Backoff(LOOK_S, SEARCH_PAUSE_S_MAX)
         while True:
             obstacle = await wait_outside()
             token, problem = ("", obstacle) if obstacle else await trio.to_thread.run_sync(self._token)
             if not token:
                 self._report(problem)
-                pause_s = LOOK_S
+                backoff.reset()
                 await beat.sleep(LOOK_S)
                 continue
             try:
@@ -62,10 +63,11 @@ class AutoJoin:
             except (Refused, IdentityBroken, OSError) as error:
                 self._report(str(error))
                 searches = isinstance(error, Refused) and error.kind is Kind.UNAVAILABLE
-                pause_s = min(2 * pause_s, SEARCH_PAUSE_S_MAX if searches else REFUSED_PAUSE_S_MAX)
-                with trio.move_on_after(pause_s * random.uniform(0.5, 1)):  # noqa: S311
+                backoff.longest = SEARCH_PAUSE_S_MAX if searches else REFUSED_PAUSE_S_MAX
+                backoff.increase()
+                with trio.move_on_after(backoff.delay * random.uniform(0.5, 1)):  # noqa: S311
                     await self._wait_for_other_token(token)
-                    pause_s = LOOK_S
+                    backoff.reset()
 
     async def _attempt(self, token: str, join: Callable[[JoinClusterRequest], Awaitable[None]]) -> None:
         finder, port = Finder(self._config, self._discovery), self._config.join.port

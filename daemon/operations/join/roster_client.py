@@ -21,6 +21,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import fingerprints
 from proto.host_pb2 import JoinRequest
 from proto.process import beat, clock
+from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
@@ -46,16 +47,16 @@ class RosterClient:
 
     async def run(self) -> None:
         """Until cancelled."""
-        wait_s = WAIT_S_MIN
+        backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
             while self._paths.sites is None:
-                await self._paths.changed.wait()
+                await self._paths.changed.next.wait()
             was_connected = self._connected()
-            await beat.sleep(wait_s)
+            await beat.sleep(backoff.delay)
             if was_connected or self._connected():
-                wait_s = WAIT_S_MIN
+                backoff.reset()
                 continue
-            wait_s = min(2 * wait_s, WAIT_S_MAX)
+            backoff.increase()
             self._paths.learn_missing(self._stored_voters())
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:

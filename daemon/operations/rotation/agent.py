@@ -18,6 +18,7 @@ from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
+from proto.process.backoff import Backoff
 from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest, Rotation
 from raft.features import ACCESS_LEVEL, MONITORING_LEVEL
 from raft.store import Store
@@ -59,7 +60,7 @@ class Follower:
         return CheckRotationReply(pending=self._pending(request))
 
     async def follow_cas(self) -> None:
-        retry_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             self._wake = trio.Event()
             if trio.current_time() >= self._drained_s:
@@ -71,8 +72,10 @@ class Follower:
                 self._problem = await self._follow()
                 if self._problem not in ("", before):
                     logger.warning("this host %s", self._problem)
-                retry_s = min(2 * retry_s, RETRY_S_MAX) if before else RETRY_S_MIN
-            with trio.move_on_at(min(self._drained_s, trio.current_time() + retry_s if self._problem else math.inf)):
+                backoff.record(succeeded=not before)
+            with trio.move_on_at(
+                min(self._drained_s, trio.current_time() + backoff.delay if self._problem else math.inf)
+            ):
                 await self._wake.wait()
 
     async def follow_key(self, store: Store) -> None:

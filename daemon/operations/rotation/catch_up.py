@@ -21,6 +21,7 @@ from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprin
 from proto.host_pb2 import JoinGreeting, JoinRequest
 from proto.objects_pb2 import NODE_ROLE_VOTER
 from proto.process import beat, clock
+from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
@@ -50,15 +51,15 @@ class CatchingUp:
 
     async def run(self) -> None:
         """gRPC does not tell why a handshake failed, so any lasting lack of a session is a reason to ask."""
-        wait_s = WAIT_S_MIN
+        backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
-            await trio.sleep(wait_s)
+            await trio.sleep(backoff.delay)
             if self._connected():
                 while self._connected():
                     await beat.sleep(LOOK_S)
-                wait_s = WAIT_S_MIN
+                backoff.reset()
                 continue
-            wait_s = min(2 * wait_s, WAIT_S_MAX)
+            backoff.increase()
             async with trio.open_nursery() as nursery:
                 for node in self._voters():
                     nursery.start_soon(self._ask, node, nursery.cancel_scope)

@@ -22,6 +22,7 @@ from net.proxy.web_page import page_frontends
 from proto import objects_pb2 as objects
 from proto.oidc_pb2 import OidcProvider
 from proto.process import clock
+from proto.process.backoff import Backoff
 from proto.rules.paths import address_from, is_stretched
 from proto.web_page_pb2 import WebPageOrder
 from spec.http.service import WEB_PAGE_CONDITION
@@ -72,12 +73,11 @@ class PageKeeper:
         return _Place(host, address) if host and address else None
 
     async def _keep(self, place: _Place) -> None:
-        back_off_s = BACK_OFF_S_MIN
+        backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
 
         async def note_steady() -> None:
-            nonlocal back_off_s
             await trio.sleep(STEADY_S)
-            back_off_s = BACK_OFF_S_MIN
+            backoff.reset()
             self._report("")
 
         while True:
@@ -89,8 +89,7 @@ class PageKeeper:
                     problem = f"its process cannot be started: {error}"
                 nursery.cancel_scope.cancel()
             self._report(problem)
-            await trio.sleep(back_off_s)
-            back_off_s = min(2 * back_off_s, BACK_OFF_S_MAX)
+            await trio.sleep(backoff.next())
 
     async def _orders(self, place: _Place) -> AsyncGenerator[WebPageOrder, None]:
         store, sent = self._voter.store, None

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import AsyncIterable
-from pathlib import Path
 
 import trio
 
+from proto.process.child_program import python_command
 from proto.web_page_pb2 import WebPageOrder
-
-_SOURCE = str(Path(__file__).parents[3])
-# It loads its code as root, since Fairway may be installed where only root can read, and then changes its user.
-_PROGRAM = "import sys; sys.path.insert(0, sys.argv[2]); from cli.commands.ui.team import main; main()"
 
 
 async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
@@ -22,7 +17,7 @@ async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
     process = await trio.lowlevel.open_process(
         [
             *("setpriv", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all,+setuid,+setgid,+dac_read_search"),
-            *(sys.executable, "-I", "-c", _PROGRAM, "fairway-ui", _SOURCE),
+            *python_command("fairway-ui", "web.main"),
         ],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,

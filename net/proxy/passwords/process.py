@@ -18,21 +18,17 @@ from net.processes import start_time
 from net.proxy.checker_protocol import FILE_PREFIX, SOCKET
 from net.proxy.model import ProxySettings
 from net.proxy.process import OWN_LOG, START_S_MAX, STOP_S_MAX, write
+from proto.process.child_program import SOURCE, python_command
 
 NAME = "fairway-passwords"
 _RECORD = "checker"
-_SOURCE = Path(__file__).parents[3]
-# It loads its code as root, since Fairway may be installed where only root can read, and then changes its user.
-_PROGRAM = (
-    "import sys; sys.path.insert(0, sys.argv[2]); from net.proxy.passwords.server import main; main(*sys.argv[3:])"
-)
 
 
 class PasswordChecker:
     def __init__(self, settings: ProxySettings) -> None:
         self._settings = settings
         self._files = {path.name for path in settings.folder.glob(f"{FILE_PREFIX}*")}
-        self._build = f"{sys.executable} {_SOURCE} {Path(__file__).stat().st_mtime_ns} {settings.user_id}"
+        self._build = f"{sys.executable} {SOURCE} {Path(__file__).stat().st_mtime_ns} {settings.user_id}"
         self._processes: list[tuple[int, int]] = []  # (id, start time), the newest last
         self._started_as = ""
         with contextlib.suppress(FileNotFoundError):
@@ -84,7 +80,7 @@ class PasswordChecker:
             command = [
                 *("setsid", "--fork", "setpriv", "--no-new-privs", "--inh-caps=-all"),
                 "--bounding-set=-all,+setuid,+setgid,+dac_read_search",
-                *(sys.executable, "-I", "-c", _PROGRAM, NAME, _SOURCE),
+                *python_command(NAME, "net.proxy.passwords.server"),
                 *(settings.folder, settings.user_id, listening.fileno()),
             ]
             with subprocess.Popen(

@@ -22,7 +22,7 @@ from daemon.agent.volumes.leases import LeasePlan
 from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeAgent
-from daemon.agent.volumes.role import Host, Signal
+from daemon.agent.volumes.role import Host
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
 from daemon.node.host.system import System
@@ -30,6 +30,7 @@ from daemon.node.host.view import HostView
 from daemon.state.tasks import alive, ended, named_volumes
 from lab import disk
 from proto import objects_pb2 as objects
+from proto.process.signals import Signal
 from storage import fence
 from storage.errors import StorageFailure
 from storage.holds import Holds

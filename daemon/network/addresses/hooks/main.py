@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from daemon.network.addresses.hooks.provider import Failure, Provider
 
 
-def main(arguments: Sequence[str]) -> None:
+def main(*arguments: str) -> None:
     """Prints the answer, or why there is none."""
     try:
         sys.stdout.writelines(f"{line}\n" for line in carry_out(arguments, os.environ))

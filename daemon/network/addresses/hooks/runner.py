@@ -7,18 +7,16 @@ import os
 import signal
 import stat
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import trio
 
+from proto.process.child_program import python_command
 from spec.cluster_address import SHIPPED_HOOKS
 
 OUTPUT_BYTES_MAX = 16_384
 REASON_CHARACTERS_MAX = 300
-_SOURCE = str(Path(__file__).parents[4])
-_PROGRAM = "import sys; sys.path.insert(0, sys.argv[1]); from daemon.network.addresses.hooks.main import main; main(sys.argv[2:])"
 
 
 class HookFailed(Exception):
@@ -31,7 +29,7 @@ async def run_hook(hook: str, arguments: Sequence[str], variables: Mapping[str, 
     if hook not in SHIPPED_HOOKS:
         _check_owner(hook)
         return await run_program([hook], arguments, variables, seconds_max)
-    command = [sys.executable, "-I", "-c", _PROGRAM, _SOURCE, hook]
+    command = python_command("fairway-hook", "daemon.network.addresses.hooks.main", hook)
     return await run_program(command, arguments, variables, seconds_max, explains=True)
 
 

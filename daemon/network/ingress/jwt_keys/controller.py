@@ -27,6 +27,7 @@ from net.proxy.model import DesiredProxy, ProxySettings
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, JwtAuth, Route
 from proto.key_sets_pb2 import KeySet
+from proto.process.backoff import delay_after
 from proto.process.fault_boundary import describe
 from raft.store import Store
 from spec.http.auth import REFRESH_MS, key_set_name
@@ -89,7 +90,7 @@ class KeySetKeeper:
             problem = describe(error)
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
         every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
-        wait_s = min(every_s, RETRY_S_MIN * 2 ** min(failures, 10), RETRY_S_MAX) if problem else every_s
+        wait_s = min(every_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else every_s
         await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem))
         self._next[source] = _Next(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:

@@ -12,7 +12,6 @@ from functools import partial
 import grpc
 import trio
 
-from daemon.agent.volumes.role import Signal
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.node.errors import Refused
@@ -34,6 +33,7 @@ from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, Ba
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume
 from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
+from proto.process.signals import Signal
 from raft.cluster_level import level_of
 from raft.features import RECOVERY_LEVEL
 

@@ -28,6 +28,7 @@ from proto.data_backups_pb2 import (
     StartedBackups,
 )
 from proto.objects_pb2 import Volume
+from proto.process.backoff import delay_after
 from proto.rules.cron import parse
 from raft.store import Store
 from spec.problems import At, Findings
@@ -159,7 +160,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.due_unix_ms = following if run.cancelled else status.due_unix_ms
     elif result.error:
         status.failure, status.failures = result.error, status.failures + 1
-        wait_ms = min(RETRY_MS_MIN << min(status.failures - 1, 10), RETRY_MS_MAX)
+        wait_ms = delay_after(status.failures, RETRY_MS_MIN, RETRY_MS_MAX)
         status.due_unix_ms = min(following, draft.now_unix_ms + wait_ms)
     else:
         first = (status.good.snapshot.series, status.good.snapshot.target) != (result.snapshot.series, run.target)

@@ -11,6 +11,7 @@ import trio
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.errors import Refused
 from proto.data_backups_pb2 import BackupProgress, BackupResult
+from proto.process.backoff import Backoff
 from proto.process.side_loops import innermost, kind_and_place
 from runtime.errors import RuntimeFailure
 from storage.errors import StorageFailure
@@ -38,7 +39,7 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
 
 
 async def despite_locks(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
-    until_s, pause_s = trio.current_time() + LOCK_S_MAX, PAUSE_S_MIN
+    until_s, backoff = trio.current_time() + LOCK_S_MAX, Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:
             return await attempt()
@@ -46,10 +47,10 @@ async def despite_locks(repository: Repository, progress: BackupProgress, attemp
             if not error.locked or trio.current_time() > until_s:
                 raise
         enter_phase(progress, "waits for a lock of the repository; one that a crash has left expires in 30 minutes")
-        await trio.sleep(pause_s)
+        await trio.sleep(backoff.delay)
         with contextlib.suppress(ResticFailure):
             await repository.unlock()
-        pause_s = min(pause_s * 2, PAUSE_S_MAX)
+        backoff.increase()
 
 
 async def result_of(attempt: Attempt) -> BackupResult:

@@ -36,7 +36,7 @@ class ControlAudit:
         await index.catch_up()
         last_revision, next_page_s = call.store.revision, trio.current_time()
         while True:
-            added = index.added
+            added = index.added.next
             page = index.page(revision, partial(is_shown, call.store, call.access_now(), request))
             revision = page.revision
             if page.records or trio.current_time() >= next_page_s:

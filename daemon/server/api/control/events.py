@@ -36,7 +36,7 @@ class ControlEvents:
             for _, event in reversed(newest):
                 await send(event)
         while request.since_unix_ms or request.follow:
-            changed, revision = archive.changed, archive.revision
+            changed, revision = archive.changed.next, archive.revision
             events, rest = await archive.read(events_of_caller(call.access_now(), asked), start, archive.READ_MAX)
             access = call.access_now()
             for place, event in events:

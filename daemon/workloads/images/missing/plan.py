@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from daemon.state.images import ImageScope, Importer, find_image, scopes_for, tenant_scope
 from daemon.state.tenants import Strictness, deployed_to, grants_in, tenant_of
 from proto import objects_pb2 as objects
+from proto.process.backoff import delay_after
 from raft.store import Store
 
 AGAIN_S_MIN = 15.0
@@ -24,7 +25,7 @@ class Try:
 
     @classmethod
     def after(cls, before: Try | None, now_s: float, failure: str) -> Try:
-        wait_s = AGAIN_S_MIN if before is None else min(before.wait_s * 2, AGAIN_S_MAX)
+        wait_s = AGAIN_S_MIN if before is None else delay_after(2, before.wait_s, AGAIN_S_MAX)
         return cls(now_s + wait_s, wait_s, failure)
 
 

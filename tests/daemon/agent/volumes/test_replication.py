@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from daemon.agent.volumes.replication import Point, Sending
-from daemon.agent.volumes.role import Signal
+from proto.process.signals import Signal
 from proto.storage_pb2 import VolumeCopy
 from storage.errors import StorageFailure
 
