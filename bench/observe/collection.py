@@ -36,7 +36,7 @@ def _idle(feature):
     from dataclasses import replace
     return lambda parts: (replace(each, side_loops={}) for each in feature(parts))
 
-FEATURES = [_idle(each) if each in (metrics, history) else each for each in FEATURES]
+FEATURES = [_idle(each) if each in (monitoring.metrics, monitoring.history) else each for each in FEATURES]
 """
 _NODE_JOB = "  - {job_name: node, scrape_interval: 15s, static_configs: [{targets: ['127.0.0.1:9100']}]}\n"
 

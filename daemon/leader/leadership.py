@@ -5,8 +5,9 @@ It starts after a read barrier, begins with a full reconcile, and ends at once w
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -67,6 +68,7 @@ class Leading:
     waking: WakingTime
     orchestrator: Orchestrator
     faults: FaultController
+    cleanup: contextlib.ExitStack  # closed when the term ends
 
     def is_busy(self) -> bool:
         waiting = (
@@ -87,6 +89,9 @@ class Leading:
             hosts_unheard=self.liveness.unheard,
             hosts_expected=self.liveness.expected,
         )
+
+
+TermLoops = Callable[[Leading], Iterable[Loop]]  # builds a feature's loops, once for each term
 
 
 class Leadership:
@@ -148,7 +153,7 @@ class Leadership:
     def _notify(self) -> None:
         self._changed.set()
 
-    async def run(self, of_features: Sequence[Loop] = ()) -> None:
+    async def run(self, of_features: Sequence[TermLoops] = ()) -> None:
         """Leads whenever this host is elected, until cancelled. `of_features` run beside the leader's own loops."""
         async with trio.open_nursery() as nursery:
             scope: trio.CancelScope | None = None
@@ -165,7 +170,7 @@ class Leadership:
                     scope = None
                 self._notify()
 
-    async def _lead(self, of_features: Sequence[Loop], task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+    async def _lead(self, of_features: Sequence[TermLoops], task_status: trio.TaskStatus[trio.CancelScope]) -> None:
         former = self._former
         if former is not None:
             former = (former[0], max(former[1], self._member.status().last_leader_heard))
@@ -181,7 +186,7 @@ class Leadership:
                     logger.exception("leading failed; starting over")
                 await trio.sleep(RESTART_BACK_OFF_S)
 
-    async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[Loop]) -> None:
+    async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(writer, waking.now, clock.unix_ms)
@@ -198,6 +203,7 @@ class Leadership:
         orchestrator = Orchestrator(writer, clock.unix_ms, RoundFaultBoundary(ORCHESTRATOR))
         faults = FaultController(writer, sessions, loops.boundaries)
         leading: Leading | None = None
+        cleanup = contextlib.ExitStack()
         try:
             async with trio.open_nursery() as nursery:
                 liveness = Liveness(
@@ -213,14 +219,15 @@ class Leadership:
                     self._address_of,
                 )
                 self.current = leading = Leading(
-                    sessions, writer, loops.failing, leases, liveness, waking, orchestrator, faults
+                    sessions, writer, loops.failing, leases, liveness, waking, orchestrator, faults, cleanup
                 )
                 self._notify()
                 nursery.start_soon(waking.run)
-                for loop in (*self._loops(leading), *of_features):
+                for loop in [loop for build in (self._loops, *of_features) for loop in build(leading)]:
                     nursery.start_soon(loops.run, loop)
         finally:
             sessions.close()
+            cleanup.close()
             if self.current is leading:  # a loop may be slow to end, and this host be elected again meanwhile
                 self.current = None
                 self._notify()

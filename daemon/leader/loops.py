@@ -58,6 +58,40 @@ def any_of(kind: type[M], matches: Callable[[M], bool]) -> Callable[[Store], boo
     return lambda store: bool(store.table(kind).where(matches))
 
 
+async def for_each(
+    store: Store,
+    kind: type[M],
+    run: Callable[[M], Awaitable[None]],
+    *,
+    wakes: Callable[[ChangeBatch], bool],
+    chosen: Callable[[M], bool] = lambda _: True,
+    on_change: Callable[[], Awaitable[None]] | None = None,
+) -> None:
+    """Runs a task for each chosen object until that is removed, so that a slow one delays no other. Returns when there
+    is none. `on_change` is called at first and after each change for which `wakes` is true."""
+    running: dict[str, trio.CancelScope] = {}
+
+    async def run_until_removed(stored: M, scope: trio.CancelScope) -> None:
+        with scope:
+            await run(stored)
+
+    async with store.watch() as batches, trio.open_nursery() as nursery:
+        while True:
+            if on_change is not None:
+                await on_change()
+            wanted = {key: each for key, each in store.table(kind).by_id().items() if chosen(each)}
+            for key in sorted(running.keys() - wanted.keys()):
+                running.pop(key).cancel()
+            for key in sorted(wanted.keys() - running.keys()):
+                running[key] = trio.CancelScope()
+                nursery.start_soon(run_until_removed, wanted[key], running[key])
+            if not running:
+                return
+            async for batch in batches:
+                if batch.resync or wakes(batch):
+                    break
+
+
 @dataclass(frozen=True)
 class Failure:
     """Of a loop whose last round failed. `error` names no values that a planner worked on."""

@@ -84,7 +84,7 @@ class ClusterHost:
             await _start(nursery, parts, features)
             if voter is not None:
                 leadership = voter.leadership
-                nursery.start_soon(leadership.run, [loop for each in features for loop in each.leader_loops])
+                nursery.start_soon(leadership.run, [each.leader_loops for each in features])
                 with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()

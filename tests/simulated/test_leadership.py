@@ -143,7 +143,7 @@ def test_a_leader_elected_again_while_its_old_loops_end_stays_in_office(
         with trio.CancelScope(shield=True):
             await trio.sleep(5)
 
-    slow = Feature(leader_loops=[Loop("slow", 0, slow_to_cancel)])
+    slow = Feature(leader_loops=lambda _: [Loop("slow", 0, slow_to_cancel)])
     monkeypatch.setattr(cluster_host, "FEATURES", (*FEATURES, lambda _: [slow]))
     cluster = make_cluster()
     leader, other = cluster.wait_leader(), cluster.followers()[0]

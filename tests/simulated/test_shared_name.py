@@ -105,7 +105,7 @@ def test_a_region_that_is_heard_but_does_not_hear_stays(world: World) -> None:
     async def blocked(*_: object) -> None:
         raise Refused("a firewall drops the connections that us opens", Kind.UNAVAILABLE)
 
-    world["us"].hosts[0].daemon.parts.regions._ask = blocked
+    world["us"].hosts[0].daemon.parts.voter_parts.regions._ask = blocked
     world.sleep(90)
     assert (world.peer("us", "eu").state, world.peer("eu", "us").state) == (Region.STATE_SILENT, Region.STATE_ANSWERING)
     assert all(each == addresses(world, "eu", "us") for each in published(world))

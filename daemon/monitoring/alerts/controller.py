@@ -38,7 +38,7 @@ from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import beat, clock
-from proto.process.fault_boundary import FaultBoundary, RoundFaultBoundary
+from proto.process.fault_boundary import RoundFaultBoundary
 from proto.regions_pb2 import Region
 from raft.cluster_level import level_of
 from raft.features import MONITORING_LEVEL
@@ -69,49 +69,31 @@ _SUBJECTS: Mapping[str, Any] = {
 }
 
 
-class AlertKeeper:
-    """Of a voter."""
-
-    def __init__(self, voter: VoterContext, images: Images = dict) -> None:
-        self._voter, self._images = voter, images
-        self._office: _Office | None = None
-        self._boundary = RoundFaultBoundary("alerts")
-
-    def loop(self) -> Loop:
-        return Loop("alerts", beat.CALM_S, self._work, boundary=self._boundary)
-
-    def metrics(self) -> Iterator[Family]:
-        """Only the leader has samples, so that a sum over all hosts is right."""
-        if self._voter.leadership.current is None:
-            return
-        counts: dict[tuple[str, ...], int] = {}
-        for alert in self._voter.store.table(Alert):
-            if alert.state == Alert.STATE_FIRING:
-                severity = "critical" if alert.severity else "warning"
-                key = alert.meta.name, severity, alert.meta.tenant, alert.app, str(bool(alert.silenced_by)).lower()
-                counts[key] = counts.get(key, 0) + 1
-        labels = "alert", "severity", "tenant", "app", "silenced"
-        samples = [
-            Sample(dict(zip(labels, key, strict=True)), count, "", Owner(*key[2:4]))
-            for key, count in sorted(counts.items())
-        ]
-        yield Family("fairway_alerts_firing", "gauge", "Alerts that are firing.", samples)
-
-    async def _work(self) -> float | None:
-        leading = self._voter.leading()
-        if self._office is None or self._office.leading is not leading:
-            if self._office is not None:
-                self._office.changes.close()
-            self._office = _Office(self._voter, leading, self._images, self._boundary)
-        return await self._office.work()
+def alert_metrics(voter: VoterContext) -> Iterator[Family]:
+    """Only the leader has samples, so that a sum over all hosts is right."""
+    if voter.leadership.current is None:
+        return
+    counts: dict[tuple[str, ...], int] = {}
+    for alert in voter.store.table(Alert):
+        if alert.state == Alert.STATE_FIRING:
+            severity = "critical" if alert.severity else "warning"
+            key = alert.meta.name, severity, alert.meta.tenant, alert.app, str(bool(alert.silenced_by)).lower()
+            counts[key] = counts.get(key, 0) + 1
+    labels = "alert", "severity", "tenant", "app", "silenced"
+    samples = [
+        Sample(dict(zip(labels, key, strict=True)), count, "", Owner(*key[2:4]))
+        for key, count in sorted(counts.items())
+    ]
+    yield Family("fairway_alerts_firing", "gauge", "Alerts that are firing.", samples)
 
 
-class _Office:
-    """One time as the leader."""
+class AlertController:
+    """Keeps the stored alerts current, for one term of the leader."""
 
-    def __init__(self, voter: VoterContext, leading: Leading, images: Images, boundary: FaultBoundary) -> None:
-        self._images, self._boundary = images, boundary
+    def __init__(self, voter: VoterContext, leading: Leading, images: Images = dict) -> None:
+        self._images, self._boundary = images, RoundFaultBoundary("alerts")
         self.leading, self.changes = leading, voter.store.watch(CHANGES_MAX)
+        leading.cleanup.callback(self.changes.close)
         self._voter, self._store = voter, voter.store
         self._began_s = clock.monotonic_s()
         self._swept_s = -math.inf
@@ -119,6 +101,9 @@ class _Office:
         self._again: set[str] = set()  # ids of the subjects for the next round
         self._durations = Durations()
         self._authorities = (0, 0)
+
+    def loop(self) -> Loop:
+        return Loop("alerts", beat.CALM_S, self.work, boundary=self._boundary)
 
     async def work(self) -> float | None:
         store = self._store

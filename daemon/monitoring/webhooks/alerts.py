@@ -10,7 +10,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.monitoring.webhooks.alerts_plan import due, plan_notices, plan_taken
 from daemon.monitoring.webhooks.answer import Answer
-from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
 from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
@@ -37,7 +37,7 @@ class AlertSender:
     def loops(self) -> list[Loop]:
         return [
             Loop("alert notices", LOOK_S, self._record, changes_to("alerts", "webhooks", "notices"), share_max=0.2),
-            for_each("alert webhooks", self._context.store, gets_alerts, self._serve),
+            webhook_loop("alert webhooks", self._context.store, gets_alerts, self._serve),
         ]
 
     async def _record(self) -> None:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.leader.loops import Loop, changes_to
+from daemon.leader.loops import Loop, changes_to, for_each
 from daemon.monitoring.webhooks import http
 from daemon.monitoring.webhooks.answer import Answer
 from daemon.monitoring.webhooks.formats import Envelope, mail_text, request_for
@@ -124,27 +124,14 @@ async def note(context: VoterContext, webhook: Webhook, problem: str, audit_revi
             logger.warning("the state of webhook %s was not stored: %s", webhook.meta.name, refused.message)
 
 
-def for_each(
+def webhook_loop(
     name: str, store: Store, chosen: Callable[[Webhook], bool], serve: Callable[[str], Awaitable[None]]
 ) -> Loop:
-    """A loop of the leader that runs `serve(id)` for each chosen webhook, so that a slow one delays no other."""
-
-    async def until_removed(webhook_id: str, scope: trio.CancelScope) -> None:
-        with scope:
-            await serve(webhook_id)
-
-    async def run() -> None:
-        serving: dict[str, trio.CancelScope] = {}
-        async with trio.open_nursery() as nursery, store.watch() as batches:
-            while True:
-                wanted = {webhook.meta.id for webhook in store.table(Webhook) if chosen(webhook)}
-                for webhook_id in sorted(serving.keys() - wanted):
-                    serving.pop(webhook_id).cancel()
-                for webhook_id in sorted(wanted - serving.keys()):
-                    serving[webhook_id] = trio.CancelScope()
-                    nursery.start_soon(until_removed, webhook_id, serving[webhook_id])
-                async for batch in batches:
-                    if batch.resync or changes_to("webhooks")(batch):
-                        break
-
-    return Loop(name, LOOK_S, run)
+    """Returns the leader's loop that runs `serve(id)` for each chosen webhook."""
+    wakes = changes_to("webhooks")
+    return Loop(
+        name,
+        LOOK_S,
+        lambda: for_each(store, Webhook, lambda each: serve(each.meta.id), wakes=wakes, chosen=chosen),
+        wakes,
+    )

@@ -13,7 +13,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
 from daemon.monitoring.events.log import EventLog, EventQueue
 from daemon.monitoring.events.plan import RECOVERED
-from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
 from daemon.monitoring.webhooks.message import Message
 from daemon.state.history import owner_of_event
 from daemon.state.rehearsal import is_rehearsal
@@ -112,7 +112,7 @@ class AuditSender:
         self._index = index
 
     def loop(self) -> Loop:
-        return for_each("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
+        return webhook_loop("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
 
     async def _send_all(self, webhook_id: str) -> None:
         context, index, revision, failures = self._context, self._index, 0, 0

@@ -8,7 +8,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.alerts_plan import why_no_heartbeat
 from daemon.monitoring.webhooks.answer import Answer
-from daemon.monitoring.webhooks.delivery import deliver, for_each, note
+from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
 from proto.process import clock
@@ -24,7 +24,7 @@ class Heartbeats:
 
     def loop(self) -> Loop:
         store = self._context.store
-        return for_each("heartbeats", store, lambda each: each.type == Webhook.TYPE_HEARTBEAT, self._serve)
+        return webhook_loop("heartbeats", store, lambda each: each.type == Webhook.TYPE_HEARTBEAT, self._serve)
 
     async def _serve(self, webhook_id: str) -> None:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:

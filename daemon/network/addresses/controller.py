@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to
+from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to, for_each
 from daemon.network.addresses.dns_hosts import HostChoice, of_family
 from daemon.network.addresses.dns_regions import NOTE_EVERY_S, OtherRegions, note_name, note_of
 from daemon.network.addresses.hooks.runner import HookFailed
@@ -46,22 +46,20 @@ class AddressKeeper:
         return Loop("cluster addresses", LOOK_S_MAX, self._work, wakes=changes_to("addresses"))
 
     async def _work(self) -> None:
-        """For as long as there is any."""
-        store, kept = self._voter.store, dict[str, _Kept]()
-        async with store.watch() as batches, trio.open_nursery() as nursery:
-            while True:
-                present = store.table(ClusterAddress).by_id()
-                for key in sorted(kept.keys() - present.keys()):
-                    kept.pop(key).scope.cancel()
-                for key in sorted(present.keys() - kept.keys()):
-                    kept[key] = _Kept(self._voter, present[key], self._run_hook, self._heard_s)
-                    nursery.start_soon(kept[key].run)
-                if not kept:
-                    return
-                for each in kept.values():
-                    each.changed.set()
-                while not _matters(await anext(batches)):
-                    pass
+        running: list[_Kept] = []
+
+        async def run(address: ClusterAddress) -> None:
+            running.append(one := _Kept(self._voter, address, self._run_hook, self._heard_s))
+            try:
+                await one.run()
+            finally:
+                running.remove(one)
+
+        async def wake_all() -> None:
+            for each in running:
+                each.changed.set()
+
+        await for_each(self._voter.store, ClusterAddress, run, wakes=_matters, on_change=wake_all)
 
 
 def _matters(batch: ChangeBatch) -> bool:
@@ -73,7 +71,7 @@ class _Kept:
     """One address, for one time in office."""
 
     def __init__(self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, heard_s: HeardAt) -> None:
-        self.scope, self.changed = trio.CancelScope(), trio.Event()
+        self.changed = trio.Event()
         self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
         self._address = address
         self._status = AddressStatus()  # as it is to be stored
@@ -82,16 +80,15 @@ class _Kept:
         self._note_needed = trio.Event()
 
     async def run(self) -> None:
-        with self.scope:
-            async with trio.open_nursery() as nursery:
-                if self._address.all_regions:
-                    nursery.start_soon(self._keep_notes)
-                while True:
-                    self.changed = trio.Event()
-                    wake_at_s = await self._round()
-                    await trio.sleep(PAUSE_S if self._address.dns_name else PAUSE_S_MIN)
-                    with trio.move_on_at(min(wake_at_s, trio.current_time() + LOOK_S_MAX)):
-                        await self.changed.wait()
+        async with trio.open_nursery() as nursery:
+            if self._address.all_regions:
+                nursery.start_soon(self._keep_notes)
+            while True:
+                self.changed = trio.Event()
+                wake_at_s = await self._round()
+                await trio.sleep(PAUSE_S if self._address.dns_name else PAUSE_S_MIN)
+                with trio.move_on_at(min(wake_at_s, trio.current_time() + LOOK_S_MAX)):
+                    await self.changed.wait()
 
     async def _round(self) -> float:
         """Returns when the next one is due."""

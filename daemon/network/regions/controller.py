@@ -18,7 +18,7 @@ import trio
 
 from daemon.access.revocations import revocation_key
 from daemon.leader.context import VoterContext
-from daemon.leader.loops import Loop, changes_to
+from daemon.leader.loops import Loop, changes_to, for_each
 from daemon.network.regions import pairing
 from daemon.network.regions.credentials import key_for, seal_tickets, tickets_of
 from daemon.network.regions.links import Link, Links, failure_of
@@ -122,26 +122,17 @@ class Exchange:
         return report, digest_of(report)
 
     async def _keep_exchanging(self) -> None:
-        """Until there are no peers. Each has a task of its own, so that a silent one delays no other."""
-        store, matters = self._voter.store, changes_to("regions", "accounts")
-        running: dict[str, trio.CancelScope] = {}
+        """Exchanges reports with each peer, until there is none."""
+        store, wakes = self._voter.store, changes_to("regions", "accounts")
+
+        async def remove_revoked() -> None:
+            if pairing.revoked_regions(store):
+                await self._voter.leading().writer.commit(self._plan_removals)
+
         try:
-            async with store.watch() as batches, trio.open_nursery() as nursery:
-                while True:
-                    if pairing.revoked_regions(store):
-                        await self._voter.leading().writer.commit(self._plan_removals)
-                    stored = {each.meta.id for each in store.table(Region)}
-                    for gone in sorted(running.keys() - stored):
-                        running.pop(gone).cancel()
-                        self._peers.pop(gone, None)
-                    for new in sorted(stored - running.keys()):
-                        running[new] = trio.CancelScope()
-                        nursery.start_soon(self._follow, new, running[new])
-                    if not running:
-                        return
-                    async for batch in batches:
-                        if batch.resync or matters(batch):
-                            break
+            await for_each(
+                store, Region, lambda region: self._follow(region.meta.id), wakes=wakes, on_change=remove_revoked
+            )
         finally:
             self._peers.clear()
 
@@ -150,13 +141,15 @@ class Exchange:
         for region in pairing.revoked_regions(draft.store):
             pairing.plan_remove(draft, region, key)
 
-    async def _follow(self, region_id: str, scope: trio.CancelScope) -> None:
+    async def _follow(self, region_id: str) -> None:
         store, peer = self._voter.store, self._peers.setdefault(region_id, _Peer())
-        with scope:
+        try:
             while (region := store.get(Region, region_id)) is not None:
                 with contextlib.suppress(Refused):  # by this cluster's writer; the next round tries again
                     region = await self._round(region, peer)
                 await beat.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
+        finally:
+            self._peers.pop(region_id, None)
 
     async def _round(self, region: Region, peer: _Peer) -> Region:
         began_s, own = trio.current_time(), tickets_of(self._voter.identity, region)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from daemon.access.dispatch import Around
 from daemon.access.exchange import Exchange
-from daemon.leader.loops import Loop
+from daemon.leader.leadership import TermLoops
 from daemon.node.metrics import Collector
 
 
@@ -18,7 +18,7 @@ class Feature:
     starts: Sequence[Callable[..., Awaitable[None]]] = ()  # for `nursery.start`: the host's start waits for them
     vital_loops: Sequence[Callable[[], Awaitable[None]]] = ()  # an error in one ends the daemon
     side_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)  # restarted after an error
-    leader_loops: Sequence[Loop] = ()
+    leader_loops: TermLoops = lambda _: ()
     followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import dataclass
 from functools import partial
 
 import trio
@@ -77,8 +78,21 @@ from proto.process import clock
 from proto.process.grpc_trio import call
 
 
+@dataclass(frozen=True)
+class VoterParts:
+    """The shared parts that only a voter has."""
+
+    context: VoterContext
+    event_archive: EventArchive
+    audit_index: AuditIndex
+    audit: Recorder
+    regions: RegionExchange
+    pulls: ImagePulls
+    backups: ScheduledBackups
+
+
 class Parts:
-    """Builds them and starts nothing. `voter`, `audit`, `pulls` and `backups` are None on a worker."""
+    """Builds the shared parts, and starts nothing. `voter` and `voter_parts` are None on a worker."""
 
     def __init__(
         self,
@@ -98,16 +112,8 @@ class Parts:
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
-        self.event_archive: EventArchive | None = None
-        self.audit_index: AuditIndex | None = None
-        if voter is not None:
-            folder = config.host.state_folder / "raft"  # so that they go when the host leaves its cluster
-            self.event_archive = EventArchive(voter.store, self.events, folder, machine.system.statvfs)
-            self.audit_index = AuditIndex(voter.store)
-        self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
         self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
-        self.regions = RegionExchange(voter, Links(voter, machine.sockets)) if voter is not None else None
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()
@@ -117,10 +123,6 @@ class Parts:
 
         room = Room(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
         self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
-        self.pulls: ImagePulls | None = None
-        if voter is not None:
-            intake = Intake(voter.store, room, config.host.state_folder / INCOMING)
-            self.pulls = ImagePulls(voter, runtime.images, intake, images.changed)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
         self.network_agent = network_agent
@@ -153,9 +155,7 @@ class Parts:
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
-        self.backups: ScheduledBackups | None = None
-        if voter is not None:
-            self.backups = ScheduledBackups(config.backup, voter.member, identity, self.file_archives, clock.unix_ms)
+        self.voter_parts = self._build_voter_parts(voter, room) if voter is not None else None
 
         self.subject = subject = Subject(
             identity,
@@ -165,7 +165,7 @@ class Parts:
             network_agent,
             view,
             self.renewal,
-            self.backups,
+            self.voter_parts.backups if self.voter_parts is not None else None,
             voter.member if voter is not None else None,
             voter.leadership if voter is not None else None,
             places.own_address,
@@ -217,6 +217,19 @@ class Parts:
             self.dump_gate.open,
             self.keeper.fence_kill,
             self.dump_gate,
+        )
+
+    def _build_voter_parts(self, voter: VoterContext, room: Room) -> VoterParts:
+        state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs
+        intake = Intake(voter.store, room, state_folder / INCOMING)
+        return VoterParts(
+            voter,
+            EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # it goes when the host leaves
+            AuditIndex(voter.store),
+            Recorder(voter, statvfs),
+            RegionExchange(voter, Links(voter, self.machine.sockets)),
+            ImagePulls(voter, self.runtime.images, intake, self.images.changed),
+            ScheduledBackups(self.config.backup, voter.member, self.identity, self.file_archives, clock.unix_ms),
         )
 
     def _copies(self, name: str) -> secret_cache.SealedCopies:

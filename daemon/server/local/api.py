@@ -448,6 +448,6 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
     problems.append(parts.agent.network_error())
-    if parts.backups is not None:
-        problems.append(parts.backups.problem)
+    if parts.subject.backups is not None:
+        problems.append(parts.subject.backups.problem)
     reply.message = "; ".join(problem for problem in problems if problem)

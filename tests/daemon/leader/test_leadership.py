@@ -76,6 +76,6 @@ def test_an_error_at_the_end_of_the_leadership_does_not_end_the_daemon() -> None
         leadership = Leadership(ElectedTwice(), "a", TimingConfig(), Sockets())
         leadership._loops = lambda *_: []
         with trio.move_on_after(10):
-            await leadership.run([Loop("failing", 1, work)])
+            await leadership.run([lambda _: [Loop("failing", 1, work)]])
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -69,8 +69,14 @@ def test_by_default_a_peer_may_only_look(make_world: Callable[..., World], to: C
     to("")
     assert not following.done
     us.fairway("region", "rm", "eu")
-    world.wait(lambda: not any(host.daemon.parts.regions.links._open for host in us.hosts), "us hangs up", 3)
-    world.wait(lambda: not any(each.calls for each in follower.daemon.parts.regions.links._open), "the stream ends", 3)
+    world.wait(
+        lambda: not any(host.daemon.parts.voter_parts.regions.links._open for host in us.hosts), "us hangs up", 3
+    )
+    world.wait(
+        lambda: not any(each.calls for each in follower.daemon.parts.voter_parts.regions.links._open),
+        "the stream ends",
+        3,
+    )
     following.interrupt()
 
 

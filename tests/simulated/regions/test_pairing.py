@@ -153,7 +153,7 @@ def test_followers_pair_at_a_given_address_and_a_wrong_clock_is_named(make_world
 
 @pytest.mark.release
 def test_a_large_report_arrives_and_one_too_large_is_named(paired: World) -> None:
-    fillers, size_bytes = paired["us"].hosts[0].daemon.parts.regions.fillers, 400_000
+    fillers, size_bytes = paired["us"].hosts[0].daemon.parts.voter_parts.regions.fillers, 400_000
     later = StringValue()  # as field 1000, which this build does not know
 
     def fill(report: RegionReport) -> None:

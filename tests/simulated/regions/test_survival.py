@@ -24,7 +24,7 @@ def wait_exchanging(world: World) -> None:
             return False
         is_current = region.report.ca_pem == other.daemon.parts.identity.ca_pem
         is_current &= other.address in [each.host for each in region.report.voters]
-        return is_current and (leader.daemon.parts.regions.heard_s(region.meta.id) or 0) > began_s
+        return is_current and (leader.daemon.parts.voter_parts.regions.heard_s(region.meta.id) or 0) > began_s
 
     world["eu"].poll(lambda: knows("eu", "us") and knows("us", "eu"), "both directions work", 40)
 
@@ -114,7 +114,7 @@ def test_a_restore_elsewhere_from_before_a_rotation(paired: World, passphrase: s
     wait_exchanging(paired)
     restore(eu, path, passphrase)
     eu.poll(lambda: eu.hosts[-1].address in str(paired.peer("us", "eu").report), "us hears of it")
-    began_s, regions = paired.simulation.now_s, paired["us"].hosts[0].daemon.parts.regions
+    began_s, regions = paired.simulation.now_s, paired["us"].hosts[0].daemon.parts.voter_parts.regions
     paired.wait(lambda: regions.heard_s(paired.peer("us", "eu").meta.id) > began_s, "us calls it", 20)
 
 

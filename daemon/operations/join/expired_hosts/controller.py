@@ -23,7 +23,6 @@ WATCHED_S_MIN = 300.0
 class GoneHosts:
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._office: object = None
         self._seen_s: dict[tuple[str, int], float] = {}  # by node id and the time at which it went down
         self._kept: set[str] = set()
 
@@ -32,9 +31,8 @@ class GoneHosts:
 
     async def _work(self) -> None:
         leading, store, now_s = self._voter.leading(), self._voter.store, trio.current_time()
-        before = self._seen_s if self._office is leading else {}
         gone = {(node.meta.id, node.state_since_unix_ms): node for node in store.table(objects.Node).where(is_gone)}
-        self._office, self._seen_s = leading, {key: before.get(key, now_s) for key in gone}
+        self._seen_s = {key: self._seen_s.get(key, now_s) for key in gone}
         self._kept &= {node_id for node_id, _ in gone}
         for key, node in gone.items():
             watched = now_s - self._seen_s[key] >= min(node.remove_after_ms / 1000, WATCHED_S_MIN)

@@ -1,0 +1,75 @@
+"""Declares the loops and handlers of accounts, logins and the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from daemon.access.accounts import plan_prune
+from daemon.access.audit.calls import audited
+from daemon.access.audit.exchanges import recorded
+from daemon.access.audit.retention.controller import Retention
+from daemon.access.enforcement import Enforcement
+from daemon.access.exchange import AccountExchange
+from daemon.access.oidc.exchange import OidcExchange
+from daemon.leader.loops import Loop
+from daemon.monitoring.webhooks.events import AuditSender
+from daemon.server.api.admin_contexts import keep_recording
+from daemon.server.api.control.accounts import ControlAccounts
+from daemon.server.api.control.audit import ControlAudit
+from daemon.server.api.control.contexts import ControlContexts
+from daemon.server.api.control.oidc import ControlOidc
+from daemon.server.api.host.audit import AuditApi
+from daemon.server.api.host.revocations import RevocationsApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+
+
+def audit(parts: Parts) -> Iterator[Feature]:
+    own = parts.voter_parts
+    yield Feature(host_handlers=[AuditApi(own.audit if own is not None else None)])
+    if own is not None:
+        voter, index = own.context, own.audit_index
+        yield Feature(
+            side_loops={"audit records": own.audit.run, "audit index": index.run},
+            leader_loops=lambda _: [Retention(voter, index).loop(), AuditSender(voter, index).loop()],
+            control_handlers=[ControlAudit(index)],
+            around_calls=[partial(audited, own.audit)],
+        )
+
+
+def contexts(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(side_loops={"new admins": partial(keep_recording, voter)}, control_handlers=[ControlContexts()])
+
+
+def accounts(parts: Parts) -> Iterator[Feature]:
+    memory = parts.revocations
+    yield Feature(
+        side_loops={"revocations": partial(memory.run, parts.peers, parts.link.leader)},
+        followers=[memory.view_changed],
+        host_handlers=[RevocationsApi(parts.voter)],
+    )
+    if (own := parts.voter_parts) is None:
+        return
+    voter = own.context
+
+    async def prune() -> None:
+        await voter.leading().writer.commit(plan_prune)
+
+    enforcement = Enforcement(voter, memory)
+    yield Feature(
+        side_loops={"open streams": enforcement.run},
+        leader_loops=lambda _: [Loop("old accounts", 600, prune)],
+        control_handlers=[ControlAccounts()],
+        around_calls=[enforcement.around],
+        exchanges={"account": recorded(AccountExchange(voter, memory), own.audit)},
+    )
+
+
+def oidc(parts: Parts) -> Iterator[Feature]:
+    if (own := parts.voter_parts) is not None:
+        voter = own.context
+        web = parts.machine.web()
+        exchange = OidcExchange(voter, web, parts.revocations, own.audit)
+        yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})

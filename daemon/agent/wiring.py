@@ -1,0 +1,106 @@
+"""Declares the loops and handlers of the host's tasks, volumes and disks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+import trio
+
+from daemon.access.disk_reserve import sparing_reserve
+from daemon.agent.conditions import ConditionAgent
+from daemon.agent.description import DescriptionAgent
+from daemon.agent.devices import DeviceAgent
+from daemon.agent.disconnected.endpoints import Neighbours
+from daemon.agent.disk_guard.agent import DiskGuard
+from daemon.agent.disk_guard.write_locations import Places
+from daemon.agent.tasks.debug_containers import DebugContainers
+from daemon.agent.volumes.metrics import volume_metrics
+from daemon.agent.volumes.unchanged import watch_unchanged
+from daemon.leader.disk_accounting import accounting_loop
+from daemon.server.api.control.garbage import ControlGarbage
+from daemon.server.api.control.task_access import ControlTaskAccess
+from daemon.server.api.control.tasks import ControlTasks
+from daemon.server.api.control.volumes import ControlVolumes
+from daemon.server.api.host.garbage import GarbageApi
+from daemon.server.api.host.task_access import TaskAccessApi
+from daemon.server.api.host.tasks import TasksApi
+from daemon.server.api.host.volumes import VolumesApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+
+
+def description(parts: Parts) -> Iterator[Feature]:
+    config, system, runtime, reports = parts.config, parts.machine.system, parts.runtime, parts.reports
+    devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
+
+    async def find_devices(task_status: trio.TaskStatus[None]) -> None:
+        await devices.look()  # before the host is described: it would be one without devices for a while
+        task_status.started()
+
+    yield Feature(
+        starts=[find_devices],
+        side_loops={
+            "devices": devices.run,
+            "host conditions": ConditionAgent(config, system, lambda: runtime.error, reports).run,
+            "host description": DescriptionAgent(system, runtime, parts.network, reports).run,
+        },
+    )
+
+
+def tasks(parts: Parts) -> Iterator[Feature]:
+    runtime, view = parts.runtime, parts.view
+    debugging = DebugContainers(runtime, parts.images, view, parts.task_folders)
+    yield Feature(
+        side_loops={"debug containers": debugging.run},
+        host_handlers=[
+            TasksApi(runtime, view, parts.attachments, debugging),
+            TaskAccessApi(runtime, parts.agent.stop_task),
+        ],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlTasks(), ControlTaskAccess()])
+
+
+def cut_off(parts: Parts) -> Iterator[Feature]:
+    agent, node_id, sockets = parts.agent, parts.identity.node_id, parts.machine.sockets
+    neighbours = Neighbours(
+        parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
+    )
+    parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
+    yield Feature(side_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
+
+
+def volumes(parts: Parts) -> Iterator[Feature]:
+    keeper, presence, local = parts.keeper, parts.presence, parts.volumes
+    yield Feature(
+        vital_loops=[keeper.run],
+        side_loops={
+            "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
+            "presence of volumes": presence.run,
+        },
+        followers=[keeper.changed, presence.changed],
+        host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
+        metrics=[partial(volume_metrics, keeper.host)],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlVolumes()])
+
+
+def garbage(parts: Parts) -> Iterator[Feature]:
+    yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlGarbage()])
+
+
+def disk_guard(parts: Parts) -> Iterator[Feature]:
+    machine, view = parts.machine, parts.view
+    places, meter = Places(parts.config, view, parts.runtime, parts.volumes), machine.disk_meter(parts.runtime.groups)
+    guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unended, parts.reports)
+    view.status_watchers.append(guard.status_changes)
+    yield Feature(side_loops={"disk guard": guard.run}, followers=[guard.changed])
+    if (voter := parts.voter) is not None:
+        yield Feature(
+            leader_loops=lambda _: [accounting_loop(voter)],
+            around_calls=[partial(sparing_reserve, machine.system.statvfs)],
+        )

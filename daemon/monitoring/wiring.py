@@ -1,0 +1,138 @@
+"""Declares the loops and handlers of diagnosis, metrics, history, events and alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from daemon.agent.session.connection import Leader
+from daemon.monitoring.alerts.agent import HostSymptoms
+from daemon.monitoring.alerts.controller import AlertController, alert_metrics
+from daemon.monitoring.alerts.log_watch import LogWatch
+from daemon.monitoring.doctor.host_metrics import HostMetrics
+from daemon.monitoring.events.gaps import fill_gaps
+from daemon.monitoring.history.agent import HistoryRecorder
+from daemon.monitoring.history.archive import Archive
+from daemon.monitoring.history.gathering import Gatherer
+from daemon.monitoring.metrics.cluster import ClusterMetrics
+from daemon.monitoring.metrics.pages import pages
+from daemon.monitoring.metrics.routes import RouteMetrics
+from daemon.monitoring.metrics.scrapers import Scrapers, ScrapersApi
+from daemon.monitoring.metrics.server import MetricsServer
+from daemon.monitoring.metrics.usage import UsageMetrics
+from daemon.monitoring.summaries.tallies import Tallies
+from daemon.monitoring.webhooks.alerts import AlertSender
+from daemon.monitoring.webhooks.events import WebhookSender
+from daemon.monitoring.webhooks.heartbeat import Heartbeats
+from daemon.node.config.settings import metrics_port
+from daemon.operations.backup.cluster.metrics import backup_metrics
+from daemon.server.api.control.alerts import ControlAlerts
+from daemon.server.api.control.doctor import ControlDoctor
+from daemon.server.api.control.events import ControlEvents
+from daemon.server.api.control.history import ControlHistory
+from daemon.server.api.control.images import ControlImageUpdates
+from daemon.server.api.control.summaries import ControlSummaries
+from daemon.server.api.control.webhooks import ControlWebhooks
+from daemon.server.api.host.doctor import DoctorApi
+from daemon.server.api.host.events import EventsApi
+from daemon.server.api.host.host_routes import HostRoutesApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+from daemon.workloads.images.updates import ImageUpdates
+from proto.metrics_pb2 import MetricsPort
+
+
+def doctor(parts: Parts) -> Iterator[Feature]:
+    yield Feature(
+        side_loops={"path probes": parts.doctor.run},
+        host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
+        metrics=[HostMetrics(parts.subject)],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlDoctor(parts.doctor)])
+
+
+def history(parts: Parts) -> Iterator[Feature]:
+    archive = Archive(parts.config.host.state_folder / "history")
+    recorder = HistoryRecorder(archive, parts.identity.node_id, parts.view, parts.proxy.traffic, parts.peers)
+    parts.usage.subscribe(recorder.take)
+    yield Feature(
+        vital_loops=[archive.close_at_the_end],
+        side_loops={"history": recorder.write, "history summaries": recorder.send_summaries},
+        host_handlers=[archive],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlHistory(Gatherer(parts.voter))])
+
+
+def events(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        log = parts.events
+        yield Feature(side_loops={"webhooks": WebhookSender(voter, log).run})
+
+
+def receivers(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(
+            leader_loops=lambda _: [*AlertSender(voter).loops(), Heartbeats(voter).loop()],
+            control_handlers=[ControlWebhooks()],
+        )
+
+
+def alerts(parts: Parts) -> Iterator[Feature]:
+    logs = LogWatch(parts.view, parts.runtime)
+    parts.usage.subscribe(HostSymptoms(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
+    yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
+    if (own := parts.voter_parts) is not None:
+        voter = own.context
+        updates = ImageUpdates(voter, own.pulls)
+        yield Feature(
+            leader_loops=lambda leading: [AlertController(voter, leading, lambda: updates.of_services).loop()],
+            control_handlers=[ControlAlerts()],
+            metrics=[partial(alert_metrics, voter)],
+        )
+        yield Feature(leader_loops=lambda _: [updates.loop()], control_handlers=[ControlImageUpdates(updates)])
+
+
+def metrics(parts: Parts) -> Iterator[Feature]:
+    usage, routes = UsageMetrics(parts.usage, parts.view), RouteMetrics(parts.proxy.traffic)
+    parts.metrics.before_reading(usage.refresh)
+    parts.metrics.before_reading(routes.refresh)
+    yield Feature(
+        side_loops={"usage": parts.usage.run}, host_handlers=[ScrapersApi(parts.voter)], metrics=[usage, routes]
+    )
+    if port := metrics_port(parts.config):
+        address = parts.config.metrics.listen_address or parts.config.api.listen_address
+        yield Feature(side_loops={"metrics port": partial(_server(parts, port).run, address, port)})
+    if (own := parts.voter_parts) is not None:
+        cluster = ClusterMetrics(own.context)
+        parts.metrics.before_reading(cluster.refresh)
+        yield Feature(metrics=[cluster, partial(backup_metrics, own.backups, parts.config.backup)])
+
+
+def _server(parts: Parts, port: int) -> MetricsServer:
+    def voters() -> list[Leader]:
+        return [*filter(None, [parts.link.leader()]), *parts.places.voters()]
+
+    store = parts.voter.store if parts.voter is not None else None
+    scrapers = Scrapers(parts.identity, parts.revocations, store, parts.peers, voters)
+    told = MetricsPort(number=port, open_to_tasks=parts.config.metrics.open_to_tasks)
+    opened = partial(parts.reports.metrics_port, told)
+    return MetricsServer(
+        parts.identity, parts.machine.sockets, scrapers.admit, pages(parts.metrics, parts.voter, parts.reports), opened
+    )
+
+
+def summaries(parts: Parts) -> Iterator[Feature]:
+    own = parts.voter_parts
+    yield Feature(host_handlers=[EventsApi(own.event_archive if own is not None else None)])
+    if own is not None:
+        voter, archive, audit = own.context, own.event_archive, own.audit_index
+        yield Feature(
+            side_loops={
+                "events": archive.follow,
+                "file of events": archive.write,
+                "missed events": partial(fill_gaps, voter, archive),
+            },
+            control_handlers=[ControlEvents(archive), ControlSummaries(Tallies(voter.store), archive, audit)],
+        )

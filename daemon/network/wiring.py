@@ -1,0 +1,97 @@
+"""Declares the loops and handlers of routes, addresses, policies, sites and regions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from functools import partial
+
+from daemon.leader.loops import Loop, changes_to
+from daemon.network.addresses.controller import AddressKeeper
+from daemon.network.ingress.certificates.controller import IngressKeeper
+from daemon.network.ingress.jwt_keys.controller import KeySetKeeper
+from daemon.network.regions.forwarding import crossing_regions
+from daemon.network.sites.relay import plan_relay
+from daemon.network.sites.roster import stored_roster
+from daemon.operations.join.roster_client import RosterClient
+from daemon.server.api.control.address_pools import ControlAddressPools
+from daemon.server.api.control.encryption import ControlEncryption
+from daemon.server.api.control.policies import ControlPolicies
+from daemon.server.api.control.regions import ControlRegions
+from daemon.server.api.control.routes import ControlRoutes
+from daemon.server.api.host.routes import RoutesApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+from daemon.server.web_page.agent import PageKeeper
+from daemon.state.site_rules import is_any_stretched
+from proto import objects_pb2 as objects
+
+
+def regions(parts: Parts) -> Iterator[Feature]:
+    if (own := parts.voter_parts) is not None:
+        exchange = own.regions
+        yield Feature(
+            side_loops={"connections to regions": exchange.links.run},
+            leader_loops=lambda _: [exchange.loop()],
+            control_handlers=[ControlRegions(exchange)],
+            around_calls=[partial(crossing_regions, exchange.links)],
+        )
+
+
+def networks(parts: Parts) -> Iterator[Feature]:
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)])
+
+
+def addresses(parts: Parts) -> Iterator[Feature]:
+    if (own := parts.voter_parts) is not None:
+        voter = own.context
+        yield Feature(leader_loops=lambda _: [AddressKeeper(voter, parts.machine.run_hook, own.regions.heard_s).loop()])
+
+
+def routes(parts: Parts) -> Iterator[Feature]:
+    proxy = parts.proxy
+    yield Feature(
+        vital_loops=[proxy.run],
+        followers=[proxy.changed],
+        host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
+    )
+    if (voter := parts.voter) is not None:
+        yield Feature(leader_loops=lambda _: IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
+        yield Feature(leader_loops=lambda _: [KeySetKeeper(voter).loop()])
+        page = PageKeeper(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
+        yield Feature(side_loops={"web page": page.run})
+
+
+def paths(parts: Parts) -> Iterator[Feature]:
+    voter, session = parts.voter, parts.link.connection
+
+    async def rerouted(node_ids: Collection[str]) -> None:
+        if voter is not None and any(node.meta.id in node_ids for node in parts.paths.voters()):
+            voter.member.moved(parts.places.own_address())
+        for node_id in node_ids:
+            await parts.peers.forget(node_id)
+        if session.leader is not None and session.leader.node_id in node_ids:
+            session.moved()
+
+    def stored_voters() -> Collection[objects.Node]:
+        return stored_roster(voter.store, None).nodes if voter is not None and is_any_stretched(voter.store) else ()
+
+    parts.tunnel.rerouted = rerouted
+    client = RosterClient(
+        parts.identity,
+        parts.paths,
+        parts.machine.sockets,
+        stored_voters,
+        lambda: session.connected,
+        parts.agent.removed,
+    )
+    yield Feature(side_loops={"paths to the voters": client.run}, followers=[parts.paths.follow])
+    if voter is not None:
+
+        async def choose_relay() -> None:
+            await voter.leading().writer.commit(plan_relay)
+
+        wakes = changes_to("nodes")
+        yield Feature(
+            leader_loops=lambda _: [Loop("relay", 10, choose_relay, wakes, settle_s=0.1, needed=is_any_stretched)]
+        )

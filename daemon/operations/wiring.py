@@ -1,0 +1,195 @@
+"""Declares the loops and handlers of membership, rotation, maintenance, chaos experiments and backups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from daemon.access.audit.exchanges import recorded
+from daemon.monitoring.doctor.raft_status import ControlRaft
+from daemon.node.address_change import follow_own_address, tell_hosts
+from daemon.node.known_peers import has_voter_role, keep_peers_known
+from daemon.operations.backup.data.agent import HostBackups
+from daemon.operations.backup.data.controller import BackupController
+from daemon.operations.backup.data.create import BackupMaker
+from daemon.operations.backup.data.hooks import Hooks
+from daemon.operations.backup.data.restore import Restorer
+from daemon.operations.backup.data.stored_state import StateWriter
+from daemon.operations.chaos.agent import HostFaults
+from daemon.operations.chaos.controller import ControlChaos
+from daemon.operations.join.auto_join import announce
+from daemon.operations.join.expired_hosts.controller import GoneHosts
+from daemon.operations.join.registration import Registration, is_genuine
+from daemon.operations.join.server import JoinServer, LeaderPlace
+from daemon.operations.maintenance.agent import HostMaintenance, VerifiedParts
+from daemon.operations.maintenance.controller import Maintainer
+from daemon.operations.rotation.agent import Follower
+from daemon.operations.rotation.catch_up import CatchingUp
+from daemon.operations.rotation.controller import RotationDriver
+from daemon.operations.rotation.returning_clients import trade_certificate
+from daemon.operations.upgrade.fetching import PackageFetcher
+from daemon.server.api.control.backup import ControlBackup
+from daemon.server.api.control.backup_checks import ControlBackupChecks
+from daemon.server.api.control.cluster import ControlCluster
+from daemon.server.api.control.data_backups import ControlDataBackups
+from daemon.server.api.control.maintenance import ControlMaintenance
+from daemon.server.api.control.rotation import ControlRotation
+from daemon.server.api.host.chaos import ChaosApi
+from daemon.server.api.host.maintenance import MaintenanceApi
+from daemon.server.api.host.membership import MembershipApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+from daemon.state.rehearsal import is_real
+from net.addresses import tunnel_mac
+from proto import objects_pb2 as objects
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
+
+
+def membership(parts: Parts) -> Iterator[Feature]:
+    voter, link = parts.voter, parts.link
+
+    async def moved(address: str) -> None:
+        if voter is not None:
+            voter.member.moved(address)
+        await parts.peers.close()
+        link.connection.moved()
+        if voter is not None and voter.leadership.current is not None:
+            others = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
+            await tell_hosts(parts.peers, others, address, parts.config.api.port)
+
+    yield Feature(
+        vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
+        side_loops={
+            "certificate renewal": parts.renewal.run,
+            "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
+        },
+        followers=[link.forwarder.leader_heard],
+        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.paths)],
+    )
+    if voter is not None:
+        yield Feature(
+            vital_loops=[partial(keep_peers_known, voter.member)],
+            control_handlers=[ControlCluster(), ControlRaft()],
+        )
+
+
+def joining(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is None:
+        return
+
+    def reached(node: objects.Node) -> str:
+        return parts.paths.address_of(node.meta.id, node.address)
+
+    def place() -> LeaderPlace | None:
+        # A learner hears from consensus only when there are new entries, so its session must say who leads.
+        leader = voter.leader() or parts.link.other_leader()
+        node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
+        if node is None:
+            return None
+        return LeaderPlace(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
+
+    registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
+    server = JoinServer(
+        parts.identity,
+        registration.register,
+        place,
+        parts.machine.sockets,
+        authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
+        renew_alone=partial(registration.renew_alone, voter.store),
+        exchanges=parts.exchanges,
+        is_genuine=lambda request: is_genuine(voter.store, request),
+        is_voter=lambda address: any(
+            reached(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
+        ),
+    )
+    settings = parts.config.join
+    yield Feature(
+        starts=[partial(server.run, settings.listen_address, settings.port)],
+        leader_loops=lambda _: [GoneHosts(voter).loop()],
+    )
+    if settings.announce:
+
+        async def announce_unless_rehearsal() -> None:
+            while not is_real(voter.store):  # it would attract the original's new hosts, whose tokens it accepts
+                await voter.store.changed(voter.store.revision)
+            await announce(parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port)
+
+        yield Feature(side_loops={"mDNS announcement": announce_unless_rehearsal})
+
+
+def rotation(parts: Parts) -> Iterator[Feature]:
+    identity, peers, voter, session = parts.identity, parts.peers, parts.voter, parts.link.connection
+
+    def reconnect() -> None:
+        if voter is not None:
+            voter.member.moved(parts.places.own_address())
+
+    follower = Follower(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
+    sockets, port = parts.machine.sockets, parts.config.join.port
+    catching_up = CatchingUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
+    yield Feature(
+        side_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
+        followers=[follower.changed],
+        host_handlers=[follower],
+    )
+    if (own := parts.voter_parts) is not None:
+        voter = own.context
+        driver = RotationDriver(voter)
+        yield Feature(
+            side_loops={"cluster key": partial(follower.follow_key, voter.store)},
+            leader_loops=lambda _: [driver.loop()],
+            control_handlers=[ControlRotation(driver)],
+            exchanges={
+                "old_certificate_pem": recorded(partial(trade_certificate, voter, parts.revocations), own.audit)
+            },
+        )
+
+
+def maintenance(parts: Parts) -> Iterator[Feature]:
+    packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder)
+    verified = VerifiedParts(
+        parts.identity.node_id,
+        parts.machine.system,
+        parts.runtime,
+        parts.network,
+        parts.network_agent,
+        parts.view,
+        lambda: parts.link.connection.connected,
+    )
+    steps = HostMaintenance(parts.machine.programs(), verified, parts.reports, packages)
+    yield Feature(
+        vital_loops=[packages.run],
+        side_loops={"pending updates": steps.run},
+        host_handlers=[MaintenanceApi(parts.link.leader, steps)],
+    )
+    if (voter := parts.voter) is not None:
+        yield Feature(leader_loops=lambda _: Maintainer(voter).loops(), control_handlers=[ControlMaintenance()])
+
+
+def chaos(parts: Parts) -> Iterator[Feature]:
+    yield Feature(host_handlers=[ChaosApi(HostFaults(parts.runtime, parts.config.garbage.low_percent))])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlChaos()])
+
+
+def backups(parts: Parts) -> Iterator[Feature]:
+    if (own := parts.voter_parts) is not None:
+        yield Feature(
+            side_loops={"scheduled backups": own.backups.run},
+            control_handlers=[ControlBackup(parts.file_archives)],
+        )
+
+
+def data_backups(parts: Parts) -> Iterator[Feature]:
+    repository, agent = parts.machine.repository, parts.agent
+    hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
+    maker = BackupMaker(parts.keeper.host, parts.serving, hooks)
+    restorer = Restorer(parts.view, parts.imports, hooks, parts.dump_gate, agent.may_have)
+    own = HostBackups(parts.keeper.host, hooks, maker, restorer, agent.running, agent.settled, repository)
+    yield Feature(side_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
+    if (voter := parts.voter) is not None:
+        state = StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
+        controller = BackupController(voter, repository, state)
+        handlers = [ControlDataBackups(controller, repository), ControlBackupChecks(controller.upkeep)]
+        yield Feature(leader_loops=lambda _: controller.loops(), control_handlers=handlers)

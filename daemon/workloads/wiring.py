@@ -1,0 +1,67 @@
+"""Declares the loops and handlers of deploys, secrets and images."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from daemon.agent import project_file_access
+from daemon.leader.loops import Loop, changes_to
+from daemon.server.api.control.apps import ControlApps
+from daemon.server.api.control.budgets import ControlBudgets
+from daemon.server.api.control.images import ControlImages
+from daemon.server.api.control.jobs import ControlJobs
+from daemon.server.api.control.objects import ControlObjects
+from daemon.server.api.control.permissions import ControlPermissions
+from daemon.server.api.control.project_files import ControlShipped
+from daemon.server.api.control.registries import ControlRegistries
+from daemon.server.api.control.secrets import ControlFiles
+from daemon.server.api.control.serving import ControlServing
+from daemon.server.api.control.standalone import ControlStandalone
+from daemon.server.api.control.tenants import ControlTenants
+from daemon.server.api.host.images import ImagesApi
+from daemon.server.api.host.secrets import SecretsApi
+from daemon.server.assembly.feature import Feature
+from daemon.server.assembly.parts import Parts
+from daemon.workloads.images.blob_sending import BlobSending
+from daemon.workloads.images.missing.controller import WantedPulls
+from daemon.workloads.images.unused.controller import keep_image_ages
+
+
+def apps(parts: Parts) -> Iterator[Feature]:
+    if parts.voter is not None:
+        handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
+        yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects, ControlTenants, ControlServing)])
+
+
+def secrets(parts: Parts) -> Iterator[Feature]:
+    yield Feature(host_handlers=[SecretsApi(parts.voter)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlFiles()])
+
+
+def images(parts: Parts) -> Iterator[Feature]:
+    config, store, voter = parts.config, parts.runtime.images, parts.voter
+
+    def may_read_files(node_id: str, digest: str) -> bool:
+        if voter is not None:
+            return project_file_access.may_read(voter.store, node_id, digest)
+        return project_file_access.votes(parts.view.node(node_id))
+
+    blobs = BlobSending(store, config.images.send_bytes_per_second_max, may_read_files)
+    yield Feature(host_handlers=[ImagesApi(blobs, parts.images)])
+    if (own := parts.voter_parts) is not None:
+        pulls = own.pulls
+        # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
+        wakes = changes_to("services", "images", "registries", "tenants")
+        yield Feature(
+            starts=[pulls.offers.run],
+            leader_loops=lambda leading: [
+                Loop("image pulls", 2, WantedPulls(own.context, pulls).work, wakes=wakes, settle_s=2),
+                Loop("unused images", 0, partial(keep_image_ages, leading.writer, config.garbage.image_keep_days)),
+            ],
+            control_handlers=[
+                ControlImages(store, parts.images.changed, pulls),
+                ControlRegistries(pulls),
+            ],
+        )
