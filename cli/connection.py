@@ -26,9 +26,10 @@ from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.targets import Target, choose_target, stored_target
-from proto import control_pb2_grpc
+from proto import control_pb2, control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import API_NAME, place_text
+from proto.rules.callers import METHODS
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, REGION, REGION_SILENT, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
@@ -94,8 +95,10 @@ class _Methods:
 
     call: Callable[[Callable[[Any], Any]], Any]
     seconds_max: float = CALL_SECONDS_MAX
+    before: Callable[[str], None] = lambda _name: None
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
+        self.before(name)
         return lambda request, timeout=self.seconds_max: self.call(methodcaller(name, request, timeout=timeout))
 
 
@@ -183,9 +186,13 @@ class Cluster:
 
     def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
-        return cast(
-            "control_pb2_grpc.ControlStub", _Methods(partial(self._ask, asked, repeatable), self.call_seconds_max)
-        )
+
+        def check_level(method: str) -> None:
+            if (rule := METHODS["fairway.v1.Control"][method]).level:  # an older daemon would not know the method
+                require_levels(self, asked, [(rule.level, rule.feature)])
+
+        methods = _Methods(partial(self._ask, asked, repeatable), self.call_seconds_max, check_level)
+        return cast("control_pb2_grpc.ControlStub", methods)
 
     def read(self, asked: str) -> control_pb2_grpc.ControlStub:
         """The same for methods that change nothing, and so are repeatable."""
@@ -434,3 +441,20 @@ def _open(target: Target, place: str) -> grpc.Channel:
     )
     address = place_text(*host_port(place))
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
+
+
+def level_of(cluster: Cluster, asked: str) -> int:
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True))
+    return max(reply.cluster.feature_level, 1)
+
+
+def require_levels(cluster: Cluster, asked: str, needed: Sequence[tuple[int, str]]) -> None:
+    """Raises CommandFailed if the cluster is below one of these levels. Each has a plural that says what needs it."""
+    present = level_of(cluster, asked) if needed else 0
+    for level, what in needed:
+        if present < level:
+            raise CommandFailed(
+                asked,
+                f"{what} need feature level {level}, the cluster is at {present}: upgrade "
+                "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
+            )

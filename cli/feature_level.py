@@ -2,34 +2,15 @@
 
 from __future__ import annotations
 
-from cli.connection import Cluster
+from cli.connection import Cluster, require_levels
 from cli.failure import CommandFailed
 from proto import control_pb2
-
-# The levels are described in raft/features.py.
-FILES_LEVEL = ATTACHING_LEVEL = 2
-SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
-STORAGE_LEVEL = 4
-DATA_LEVEL = 5
-ACCESS_LEVEL = 6
-MONITORING_LEVEL = 7
-SITES_LEVEL = 8
-ISOLATION_LEVEL = RECOVERY_LEVEL = 9
-
-
-def level_of(cluster: Cluster, asked: str) -> int:
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True))
-    return max(reply.cluster.feature_level, 1)
+from proto.rules.levels import SITES_LEVEL
 
 
 def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:
     """Raises CommandFailed where the cluster's feature level is below the one that `what`, a plural, needs."""
-    if (present := level_of(cluster, asked)) < level:
-        raise CommandFailed(
-            asked,
-            f"{what} need feature level {level}, the cluster is at {present}: upgrade "
-            "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
-        )
+    require_levels(cluster, asked, [(level, what)])
 
 
 def require_public_addresses(daemon: Cluster, address: str) -> None:

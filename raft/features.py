@@ -5,30 +5,15 @@ raises it when every host knows more, and it never falls. A transaction says whi
 out; a member that knows less stops its part in consensus before it, for its state would no longer be that of
 the others. Fields that are only data need no level: protobuf keeps what a build does not know.
 
-To add a table, a kind of command or a rule that changes what applying one does: raise FEATURE_LEVEL by one,
-give the kind that `level` in raft/schema.py (or the transaction, by `TransactionBuilder.needs`), and propose
-it only where `level_of(store)` has reached it.
+To add a table, a kind of command or a rule that changes what applying one does: raise FEATURE_LEVEL in
+proto/rules/levels.py by one, give the kind that `level` in raft/schema.py (or the transaction, by `Draft.needs`), and
+propose it only where `level_of(store)` has reached it.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from raft.errors import MemberFault
 
-if TYPE_CHECKING:
-    pass
-
-WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run all the time; secrets and configs
-COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
-STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
-DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
-ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
-MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, new keys of routes, partial views
-SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions, backups
-ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision, quotas of stored bytes
-RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
-FEATURE_LEVEL = 9
 CLUSTERS = "clusters"
 
 

@@ -20,11 +20,12 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from proto.process import durable
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.database import FILE_NAME, open_database
 from raft.entry import TRANSACTION
 from raft.errors import MemberFault, StateDamaged
-from raft.features import FEATURE_LEVEL, require
+from raft.features import require
 from raft.journal import Journal
 from raft.settings import Peer
 from raft.state_file import Applied, StateFile

@@ -29,8 +29,15 @@ from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
 from proto.regions_pb2 import Region
 from proto.route_ca_pb2 import RouteAuthority
+from proto.rules.levels import (
+    ACCESS_LEVEL,
+    COMPOSE_LEVEL,
+    ISOLATION_LEVEL,
+    MONITORING_LEVEL,
+    SITES_LEVEL,
+    WORKLOADS_LEVEL,
+)
 from proto.webhooks_pb2 import Notice, Webhook
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, ISOLATION_LEVEL, MONITORING_LEVEL, SITES_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from proto.rules.levels import FEATURE_LEVEL
 from proto.rules.paths import AddressOf, as_given
-from raft.features import FEATURE_LEVEL
 
 
 @dataclass(frozen=True)

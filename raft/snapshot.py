@@ -16,10 +16,11 @@ from google.protobuf.message import DecodeError, Message
 
 from proto import raft_pb2
 from proto.raft_pb2 import RaftSnapshotRecord
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import TransactionResult
 from raft.cluster_level import level_of
 from raft.entry import membership_message, peers_of
-from raft.features import FEATURE_LEVEL, level, require
+from raft.features import level, require
 from raft.schema import kind_of_table
 from raft.settings import Peer
 from raft.store import Store

@@ -18,11 +18,12 @@ from google.protobuf.message import DecodeError, Message
 
 from proto import raft_pb2
 from proto.objects_pb2 import Cluster
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import TransactionResult
 from raft.database import checksum, fault_of, insert_rows, object_checksum, request_checksum
 from raft.entry import membership_message, peers_of
 from raft.errors import StateDamaged
-from raft.features import FEATURE_LEVEL, require
+from raft.features import require
 from raft.schema import KINDS, Kind, kind_of_table, meta_of
 from raft.settings import Peer
 from raft.store import REQUESTS_REMEMBERED_MAX, Store

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from proto.cluster_address_pb2 import ClusterAddress
+from proto.rules.levels import SITES_LEVEL
 from spec.constraints import constraint_problem
 from spec.forms import Form, SealedLines
 from spec.kinds import Choice, Duration, Flag, Text, Texts, one_of, read_by, text_of
@@ -14,7 +15,6 @@ from spec.network import FLOATING_ADDRESS
 from spec.problems import At
 from spec.table import Field
 
-ADDRESS_LEVEL = 8  # see raft/features.py
 TTL_S_DEFAULT = 30
 NAME_CHARACTERS_MAX = 180  # leaves room for the label of a region's TXT record
 _DNS_NAME = r"(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?"
@@ -140,5 +140,5 @@ ADDRESS = Form(
     Field("all-regions", "all_regions", Flag(), "also publish the ingress hosts of the other regions"),
     rule=_check,
     settle=_settle,
-    level=lambda _: ADDRESS_LEVEL,
+    level=lambda _: SITES_LEVEL,
 )

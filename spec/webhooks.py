@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 from proto.rules.addresses import address_in, is_loopback, is_metadata
+from proto.rules.levels import MONITORING_LEVEL
 from proto.rules.log_receivers import Address
 from proto.webhooks_pb2 import Webhook
 from spec.alerts import DEFAULT_ALERTS
@@ -25,7 +26,6 @@ STARTTLS, IMPLICIT_TLS, PLAIN_SMTP = "smtp", "smtps", "smtp+insecure"
 MAIL_PORTS = {STARTTLS: 587, IMPLICIT_TLS: 465, PLAIN_SMTP: 25}
 PORTS = {"http": 80, "https": 443, **MAIL_PORTS}
 HEARTBEAT_INTERVAL_MS = 60_000
-ALERTS_LEVEL = 7  # see raft/features.py
 TYPES = Choice({name.removeprefix("TYPE_").lower(): number for name, number in Webhook.Type.items()})
 
 _MAIL_ADDRESS = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+(\.[\w!#$%&'*+/=?^`{|}~-]+)*@[\w-]+(\.[\w-]+)*", re.ASCII)
@@ -76,7 +76,7 @@ def gets_alerts(webhook: Webhook) -> bool:
 def level_for(webhook: Webhook) -> int:
     """An older leader would send JSON to it, or nothing, and would store a password in the clear."""
     newer = (webhook.type, webhook.sealed_template, webhook.sealed_headers, webhook.sealed_password, webhook.ca_pem)
-    return ALERTS_LEVEL if any(newer) or any(map(names_alerts, webhook.events)) else 0
+    return MONITORING_LEVEL if any(newer) or any(map(names_alerts, webhook.events)) else 0
 
 
 def _url_problem(text: str) -> str:

@@ -40,7 +40,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.contexts_pb2 import GetContextReply
 from proto.process import clock, grpc_trio
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from raft.schema import kind_of_message
 from raft.store import Change, Store
 

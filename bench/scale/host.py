@@ -32,7 +32,7 @@ from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest
 from proto.process import beat
 from proto.process.clock import unix_ms
 from proto.process.sockets import Sockets
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 
 START_S = 0.2  # of a container
 CONFIG = Config()

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import MONITORING_LEVEL, require_level
 from cli.moments import lifetime_ms
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
@@ -58,7 +57,7 @@ def silence(options: argparse.Namespace) -> int:
     request = CreateSilenceRequest(
         target=options.target, alert=options.alert, duration_ms=duration_ms, comment=options.comment
     )
-    reply = _connect(options, asked).ask(asked).CreateSilence(request)
+    reply = connect(options).ask(asked).CreateSilence(request)
     return output.print_result(
         options,
         reply,
@@ -87,7 +86,7 @@ def silences(options: argparse.Namespace) -> int:
 
 def unsilence(options: argparse.Namespace) -> int:
     asked = f"end silence {options.silence}"
-    reply = _connect(options, asked).ask(asked).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
+    reply = connect(options).ask(asked).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
     return output.print_result(options, reply.silence, f"Ended the silence of {_matched(reply.silence)}.")
 
 
@@ -103,14 +102,8 @@ def print_firing(alerts: Sequence[Alert]) -> None:
         print(f"and {len(alerts) - STATUS_ALERTS_MAX} more: fairway alert ls")
 
 
-def _connect(options: argparse.Namespace, asked: str) -> Cluster:
-    cluster = connect(options)
-    require_level(cluster, asked, MONITORING_LEVEL, "alerts")
-    return cluster
-
-
 def _list(options: argparse.Namespace, asked: str, request: ListAlertsRequest) -> ListAlertsReply:
-    return _connect(options, asked).read(asked).ListAlerts(request)
+    return connect(options).read(asked).ListAlerts(request)
 
 
 def _owner(stored: Alert | Silence) -> str:

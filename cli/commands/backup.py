@@ -14,7 +14,7 @@ from cli.commands import backup_targets
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, require_level, require_public_addresses
+from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from cli.system import open_flags
 from proto import control_pb2
@@ -121,7 +121,6 @@ def _end_rehearsal(options: argparse.Namespace) -> int:
     if options.file or options.repository or options.rehearsal:
         raise CommandFailed(asked, "--end-rehearsal takes neither a backup nor --rehearsal", EXIT_USAGE)
     cluster = connect(options, all_tenants=True)
-    require_level(cluster, asked, RECOVERY_LEVEL, "rehearsals")
     plan = cluster.ask(asked).EndRehearsal(control_pb2.EndRehearsalRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Ending the rehearsal would")

@@ -11,11 +11,12 @@ from pathlib import Path
 from cli.commands.volumes.backups import at_unix_ms, connected, follow
 from cli.connection import connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output, words
 from proto import data_backups_pb2 as messages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.control_pb2 import RestoreRequest
+from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import At, Findings
 from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, location_of, retention_words
 

@@ -14,13 +14,14 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import MONITORING_LEVEL, require_public_addresses
+from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from cli.printing.regions import print_peers
 from cli.regions import peers_if_known
 from proto import control_pb2, leaving_pb2, objects_pb2
 from proto.alerts_pb2 import Alert
+from proto.rules.levels import MONITORING_LEVEL
 from spec.overload import overload_texts
 from spec.rehearsal import END_COMMAND
 

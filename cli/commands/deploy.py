@@ -12,18 +12,8 @@ from typing import TextIO
 from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.compose.project import Project
 from cli.compose_files import read_project
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, require_levels
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import (
-    DATA_LEVEL,
-    FILES_LEVEL,
-    HTTP_LEVEL,
-    MONITORING_LEVEL,
-    RECOVERY_LEVEL,
-    SITES_LEVEL,
-    STORAGE_LEVEL,
-    require_level,
-)
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
@@ -35,10 +25,11 @@ from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
-from spec.exports import uses_regions
+from proto.rules.levels import (
+    MONITORING_LEVEL,
+)
 from spec.http.auth import newer_auth
-from spec.http.level import has_new_keys
-from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+from spec.levels import levels_needed
 
 _MARKS = {
     control_pb2.ServiceChange.CREATE: ("+", "green"),
@@ -137,38 +128,13 @@ def plan(options: argparse.Namespace) -> int:
 
 
 def require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec) -> None:
-    """A leader of an older build would pass over secrets and configs, and start tasks without them."""
-    if any(spec.container.files for spec in app.services.values()):
-        require_level(cluster, asked, FILES_LEVEL, "secrets and configs")
-    if any(spec.HasField("http") for spec in app.services.values()):
-        require_level(cluster, asked, HTTP_LEVEL, "routes and the mesh")
-    if any(has_new_keys(spec.http) for spec in app.services.values()):
-        require_level(cluster, asked, MONITORING_LEVEL, "the keys of x-fairway.http that are new in 0.6")
+    """Refuses an app with parts that a leader of an older build would ignore."""
+    needed = [*levels_needed(app)]
     contents = {(file.kind, file.name): file.content for file in app.files}
-    for route in (route for spec in app.services.values() for route in spec.http.routes):
-        if newer := newer_auth(route, lambda file: contents.get((file.kind, file.name))):
-            require_level(cluster, asked, MONITORING_LEVEL, newer)
-            break
-    if any(spec.HasField("storage") for spec in app.volumes.values()):
-        require_level(cluster, asked, STORAGE_LEVEL, "drivers and pools of volumes")
-    if any(spec.HasField("alerts") for spec in app.services.values()):
-        require_level(cluster, asked, MONITORING_LEVEL, "alerts")
-    if any(spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in app.services.values()):
-        require_level(cluster, asked, SITES_LEVEL, "on_unhealthy and outdated_image")
-    if any(spec.stateful.unordered_restarts for spec in app.services.values()):
-        require_level(cluster, asked, DATA_LEVEL, "unordered restarts")
-    if any(spec.HasField("metrics") for spec in app.services.values()):
-        require_level(cluster, asked, MONITORING_LEVEL, "metrics ports of services")
-    if any(spec.HasField("backup") for spec in app.volumes.values()) or any(
-        spec.HasField("backup") for spec in app.services.values()
-    ):
-        require_level(cluster, asked, SITES_LEVEL, "backups of volumes")
-    if any(needs_recovery_level(spec.backup) for spec in app.services.values()):
-        require_level(cluster, asked, RECOVERY_LEVEL, RECOVERY_KEYS)
-    if any(spec.backup.drill_cron for spec in app.volumes.values()):
-        require_level(cluster, asked, RECOVERY_LEVEL, "drills")
-    if any(map(uses_regions, app.services.values())):
-        require_level(cluster, asked, SITES_LEVEL, "exports and policies for other regions")
+    routes = (route for spec in app.services.values() for route in spec.http.routes)
+    newer = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
+    needed += [(MONITORING_LEVEL, what) for what in newer if what]
+    require_levels(cluster, asked, needed)
 
 
 def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project, control_pb2.DeployAppRequest]:

@@ -21,7 +21,6 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
-from cli.feature_level import ATTACHING_LEVEL
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
@@ -30,6 +29,7 @@ from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import WORKLOADS_LEVEL
 from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
@@ -114,7 +114,7 @@ def run(options: argparse.Namespace) -> int:
 def _require_attaching(cluster: Cluster, asked: str) -> None:
     """An older host would start the task without waiting for anybody."""
     reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
-    if reply.cluster.feature_level < ATTACHING_LEVEL:
+    if reply.cluster.feature_level < WORKLOADS_LEVEL:
         message = "not every host supports -i and -t yet: upgrade fairway on hosts with an older version"
         raise CommandFailed(asked, message)
 

@@ -11,7 +11,7 @@ from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.feature_level import SITES_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.moments import option_duration_ms
 from cli.printing import devices as device_lines
 from cli.printing import output, words
@@ -19,6 +19,7 @@ from cli.progress.live import Live
 from cli.progress.stages import drain_progress
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import SITES_LEVEL
 from proto.rules.paths import is_stretched, public_place
 
 REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending

@@ -13,12 +13,13 @@ from cli.commands.doctor import warn_about_host
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import TOKEN_LIMITS_LEVEL, require_level, require_public_addresses
+from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
 from cli.transport.targets import Target, stored_target
 from proto import control_pb2, objects_pb2
 from proto.contexts_pb2 import CreateContextRequest
 from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
+from proto.rules.levels import COMPOSE_LEVEL
 
 VOTERS_BY_DEFAULT_MAX = 5
 TOKEN_VALID_MS = 10 * 60_000
@@ -98,7 +99,7 @@ def add(options: argparse.Namespace) -> int:
         labels=labels_of(options.label),
     )
     source, cluster = installing.source_of(options.source, options.repository_key), connect(options, all_tenants=True)
-    require_level(cluster, "add a node", TOKEN_LIMITS_LEVEL, "tokens for one host")
+    require_level(cluster, "add a node", COMPOSE_LEVEL, "tokens for one host")
     results = []
     for given, url in zip(options.hosts, urls, strict=True):
         installing.install(url, source)

@@ -11,10 +11,11 @@ from cli.compose import policy_file
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import SITES_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output, words
 from cli.transport.call_errors import refused_key
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import SITES_LEVEL
 from spec.exports import names_regions
 
 DENIALS_SHOWN_MAX = 10

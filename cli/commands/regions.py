@@ -11,7 +11,6 @@ from cli.commands.auth.grants import grants_text
 from cli.connection import Cluster, connect
 from cli.credentials.exchange import api_place, parse_address
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import SITES_LEVEL, require_level
 from cli.moments import lifetime_ms
 from cli.printing import output, words
 from cli.regions import list_regions, region_names
@@ -106,7 +105,6 @@ def remove(options: argparse.Namespace) -> int:
 def _admin(options: argparse.Namespace, asked: str) -> Cluster:
     cluster = connect(options)
     cluster.tenant = ""
-    require_level(cluster, asked, SITES_LEVEL, "regions")
     return cluster
 
 

@@ -11,10 +11,10 @@ from urllib.parse import parse_qsl, urlsplit
 from cli.commands.inspect import fetch
 from cli.connection import connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.printing import output
 from proto import http_pb2 as http
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
+from proto.rules.levels import ACCESS_LEVEL
 from spec.http.matching import Request, mismatch, names_covering
 from spec.http.paths import decided_as
 from spec.http.patterns import redirect_of
@@ -142,7 +142,6 @@ def rotate_ca(options: argparse.Namespace) -> int:
     if options.domain and options.any_domain:
         raise CommandFailed(asked, "--domain and --any-domain exclude each other", EXIT_USAGE)
     cluster = connect(options)
-    require_level(cluster, asked, ACCESS_LEVEL, "CAs for routes")
     step = request.STEP_FINISH if options.finish else request.STEP_CANCEL if options.cancel else request.STEP_PREPARE
     reply = cluster.ask(asked).RotateRouteCa(request(step=step, domains=options.domain, any_domain=options.any_domain))
     if options.now:

@@ -10,12 +10,13 @@ from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, SITES_LEVEL, TOKEN_LIMITS_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.rules.addresses import place_text
 from proto.rules.join_addresses import entries_error
+from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
 from spec.http.service import INGRESS_LABEL
 
@@ -36,7 +37,7 @@ def create(options: argparse.Namespace) -> int:
     install = [] if options.package is None else install_steps(options.package)
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
-        require_level(cluster, _ASKED, TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
+        require_level(cluster, _ASKED, COMPOSE_LEVEL, "--strict, --uses and --label")
     if request.remove_after_ms:
         require_level(cluster, _ASKED, SITES_LEVEL, "tokens with --remove-after")
     if request.replace:

@@ -6,9 +6,10 @@ import argparse
 
 from cli.connection import connect
 from cli.failure import EXIT_FAILED, EXIT_OK
-from cli.feature_level import MONITORING_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output
 from proto import webhooks_pb2
+from proto.rules.levels import MONITORING_LEVEL
 from spec.webhooks import TYPES
 
 TIMEOUT_S = 60.0  # more than the leader gives a mail server

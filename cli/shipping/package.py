@@ -8,10 +8,11 @@ from pathlib import Path
 
 from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.feature_level import SHIPPING_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.shipping.packing import CannotPack, pack
 from cli.shipping.sending import send_if_missing
 from proto.maintenance_pb2 import StartMaintenanceRequest
+from proto.rules.levels import COMPOSE_LEVEL
 from spec.maintenance.runs import may_reboot
 
 ASKED = "upgrade Fairway"
@@ -42,7 +43,7 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
         if (found := packed.tree.entries[-1].content.hex()) != package.sha256:
             raise CommandFailed(ASKED, f"{path} is damaged: its SHA-256 is {found}, not {package.sha256!r}")
         package.files_digest = packed.digest
-        require_level(cluster, ASKED, SHIPPING_LEVEL, "upgrades by one command")
+        require_level(cluster, ASKED, COMPOSE_LEVEL, "upgrades by one command")
         if not options.dry_run:
             trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
             # What the cluster refuses is not uploaded.

@@ -9,12 +9,13 @@ from pathlib import Path
 from cli.boundary import Boundary
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.feature_level import SHIPPING_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.outside_files import report_crossings
 from cli.printing import words
 from cli.shipping.mounts import LocalMount, Settled, ShippingRefused, settle
 from cli.shipping.packing import Packed
 from proto import control_pb2, shipped_pb2
+from proto.rules.levels import COMPOSE_LEVEL
 
 SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
@@ -41,7 +42,7 @@ def ship(
     `plan_only`. Raises CommandFailed."""
     if not mounts:
         return [], []
-    require_level(cluster, asked, SHIPPING_LEVEL, "files beside the Compose file")
+    require_level(cluster, asked, COMPOSE_LEVEL, "files beside the Compose file")
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
     known = {volume.name: volume.seeded for volume in _check(cluster, asked, request).volumes}
     try:

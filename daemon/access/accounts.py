@@ -7,7 +7,6 @@ import secrets
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 
-from daemon.access.level import require_access_level
 from daemon.access.privileged_services import strictness_warnings
 from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
@@ -127,7 +126,6 @@ def plan_create(
 ) -> api.CreateAccountReply:
     """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
     store = draft.store
-    require_access_level(store, "accounts")
     if request.kind not in (Account.KIND_USER, Account.KIND_TOKEN):
         raise Refused("only users and tokens can be created")
     if not is_operator_name(request.name):
@@ -209,7 +207,6 @@ def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.
 
 
 def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.AccountReply:
-    require_access_level(draft.store, "accounts")
     account, grant = deepcopy(find_account(draft.store, request.name)), _manual(request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
@@ -263,7 +260,6 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
 
 def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes) -> api.AccountReply:
     store = draft.store
-    require_access_level(store, "accounts")
     before = find_account(store, request.name, any_operator=True)
     account = deepcopy(before)
     account.revoked_unix_ms = account.revoked_unix_ms or draft.now_unix_ms

@@ -16,8 +16,8 @@ from daemon.state.draft import Draft
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
 from proto.contexts_pb2 import RecordAdminRequest
 from proto.objects_pb2 import Meta
+from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 from raft.store import Store
 
 DAY_MS = 86_400_000

@@ -16,6 +16,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.ids import id_of
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import CONTROL, Method, Receive, Send
+from daemon.state.level import require_level
 from proto.rules.callers import Scope
 from proto.rules.metadata import MISSING_RIGHT
 from proto.rules.roles import Verb
@@ -62,6 +63,8 @@ async def _serve(
             call, request = replaced or (call, request)
         access = call.access
         check_filter(access, request)
+        if method.rule.level and call.handler is None:  # another region has a level of its own
+            require_level(await call.current_store(), method.rule.level, method.rule.feature)
         try:
             reply = await (call.handler or handler)(request, call, *(partial(_send, meter, each) for each in send))
         except Refused as refused:

@@ -14,8 +14,8 @@ from proto.disk_pb2 import WrittenBytes
 from proto.faults_pb2 import ReportedFault, ReportedFaults
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
 from proto.metrics_pb2 import MetricsPort
+from proto.rules.levels import FEATURE_LEVEL
 from proto.storage_pb2 import HostStorage, VolumeFind, VolumeReport
-from raft.features import FEATURE_LEVEL
 
 FAULTS_MAX = 1_000  # of one planner in a report
 

@@ -19,9 +19,9 @@ from daemon.state.claims import is_leased, live_copies
 from daemon.state.draft import Draft
 from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
+from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest
 from raft.cluster_level import level_of
-from raft.features import DATA_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 from spec.volumes.storage import Can, capabilities

@@ -42,8 +42,8 @@ from daemon.server.assembly.parts import Parts
 from daemon.state.rehearsal import is_real
 from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
+from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 
 
 def membership(parts: Parts) -> Iterator[Feature]:

@@ -11,7 +11,7 @@ from daemon.operations.upgrade.daemon_lifecycle import Life
 from daemon.server.assembly.parts import Parts
 from daemon.state.tasks import ended
 from proto.nodes_pb2 import DaemonLife
-from raft.features import COMPOSE_LEVEL
+from proto.rules.levels import COMPOSE_LEVEL
 
 logger = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from daemon.state.templates import filled_task
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
+from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import level_of
-from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from spec.templates import TemplateError
 from spec.zones import is_kept

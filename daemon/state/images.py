@@ -11,8 +11,8 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.maintenance_pb2 import Maintenance
+from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import level_of
-from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from raft.view import whole
 from runtime.errors import InvalidRequest

@@ -13,6 +13,7 @@ from daemon.node.known_peers import has_voter_role
 from daemon.state.level import require_level
 from net.overlay.wireguard_keys import KEY_BYTES
 from proto import objects_pb2 as objects
+from proto.rules.levels import SITES_LEVEL
 from proto.rules.paths import (
     AUTOMATIC,
     SITE_POOL,
@@ -25,7 +26,6 @@ from proto.rules.paths import (
     site_pool,
     zone_of,
 )
-from raft.features import SITES_LEVEL
 from raft.store import Store
 from spec.words import names_text
 

@@ -13,8 +13,8 @@ from daemon.state.services import has_own_volumes
 from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
 from daemon.state.templates import labels_for_templates
 from proto import objects_pb2 as objects
+from proto.rules.levels import ISOLATION_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ISOLATION_LEVEL
 from raft.revisions import SHARED, SharedRevision, share
 
 ID_CHARACTERS = 26

@@ -11,7 +11,7 @@ from daemon.state.task_revisions import set_spec
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from proto import objects_pb2 as objects
-from raft.features import DATA_LEVEL
+from proto.rules.levels import DATA_LEVEL
 from spec.zones import is_kept
 
 HISTORY_PER_SLOT_MAX = 3

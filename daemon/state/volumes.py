@@ -20,7 +20,7 @@ from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
 from daemon.state.tasks import gone, named_volumes
 from daemon.state.tenants import host_refusal
 from proto import objects_pb2 as objects
-from raft.features import DATA_LEVEL
+from proto.rules.levels import DATA_LEVEL
 from raft.store import Store
 from spec.volumes.storage import SEARCHING, full_name
 

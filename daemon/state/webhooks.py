@@ -6,8 +6,8 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_networks import ClusterNetworks
 from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
+from proto.rules.levels import ACCESS_LEVEL
 from proto.webhooks_pb2 import Webhook
-from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from spec.webhooks import AUDIT, address_problem, level_for
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.roles import Verb
 
 
@@ -53,6 +54,8 @@ class Rule:
     verb: Verb = Verb.ADMIN
     scope: Scope = Scope.CLUSTER
     runs: Runs = Runs.LEADER
+    level: int = 0  # the feature level that the cluster must have for it
+    feature: str = ""  # a plural that says what needs that level
 
 
 def _each(callers: Who, names: str, *, changes: bool = True) -> dict[str, Rule]:
@@ -149,6 +152,21 @@ METHODS: dict[str, dict[str, Rule]] = {
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
 }
+
+# Methods of Control that wait until no host runs a build without them.
+for _level, _feature, _names in (
+    (ACCESS_LEVEL, "accounts", "CreateAccount ChangeGrant RevokeAccount"),
+    (ACCESS_LEVEL, "identity providers", "SetProvider"),
+    (ACCESS_LEVEL, "tenants", "CreateTenant UpdateTenant"),
+    (ACCESS_LEVEL, "CAs for routes", "RotateRouteCa"),
+    (ACCESS_LEVEL, "rotations", "StartRotation"),
+    (MONITORING_LEVEL, "alerts", "ListAlerts CreateSilence RemoveSilence TestWebhooks"),
+    (SITES_LEVEL, "regions", "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
+    (RECOVERY_LEVEL, "rehearsals", "EndRehearsal"),
+    (RECOVERY_LEVEL, "removals of backups", "RemoveBackups"),
+):
+    _control = METHODS["fairway.v1.Control"]
+    _control |= {name: replace(_control[name], level=_level, feature=_feature) for name in _names.split()}
 
 
 def rule_of(path: str) -> Rule:

@@ -6,9 +6,10 @@ import random
 from collections import Counter
 from dataclasses import replace
 
+from proto.rules.levels import FEATURE_LEVEL
 from raft.driver import Driver, Outbox, Turn
 from raft.errors import DiskFull, MemberFault
-from raft.features import FEATURE_LEVEL, LevelUnknown
+from raft.features import LevelUnknown
 from raft.messages import Append, Message, Vote, VoteRequest
 from raft.requests import Asked, ProposeChain
 from raft.rules import ALL_RULES, Rules

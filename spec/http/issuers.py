@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from proto import http_pb2 as http
+from proto.rules.levels import MONITORING_LEVEL
 from spec.forms import CA_PEM, Form, Sealed
 from spec.http.routes import CLUSTER_ISSUER
 from spec.kinds import Choice, Text
@@ -12,7 +13,6 @@ from spec.problems import At
 from spec.table import Field
 
 LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory"
-BINDING_LEVEL = 7  # see raft/features.py
 CHALLENGES = Choice(
     {
         "http-01": http.CHALLENGE_KIND_HTTP,
@@ -58,7 +58,9 @@ ISSUER = Form(
     Field("ca", "ca_pem", CA_PEM, "CA of a private ACME server, as text in PEM"),
     Field("eab-kid", "eab_key_id", Text(r"\S{1,256}", what="a key ID"), "key ID for external account binding"),
     Field("eab-hmac-key", "sealed_eab_key", Sealed(rule=_binding_key_problem), "HMAC key for external account binding"),
-    level=lambda issuer: BINDING_LEVEL if issuer.sealed_eab_key else 0,  # an older leader would store it in the clear
+    level=lambda issuer: (
+        MONITORING_LEVEL if issuer.sealed_eab_key else 0
+    ),  # an older leader would store it in the clear
     rule=_check,
     settle=_settle,
 )

@@ -13,7 +13,7 @@ from typing import Any
 from lab import images
 from lab.cluster import Lab
 from lab.trees import SOURCE
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.matrix import builds
 from tests.matrix.versions import versions
 from tests.matrix.walk import COPY, INSTALL, OUR_PORT, Servers

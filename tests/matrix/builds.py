@@ -14,12 +14,12 @@ from pathlib import Path
 
 from lab.layout import CACHE
 from lab.trees import SOURCE
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 
 BUILD_SECONDS_MAX = 900
 _START = "    sys.setswitchinterval("
 _READY = "            async for _ in signals:"
-_LEVEL = ("raft/features.py", f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {FEATURE_LEVEL + 1}\n")
+_LEVEL = ("proto/rules/levels.py", f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {FEATURE_LEVEL + 1}\n")
 # Version, and changes as file, text before, text after.
 BUILDS = {
     "first": ("90.1", []),

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from proto import objects_pb2 as objects
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft import snapshot as snapshots
 from raft.backup import backup_of, read_backup
@@ -16,7 +17,7 @@ from raft.database import FILE_NAME, open_database
 from raft.driver import Driver
 from raft.entry import transaction_command
 from raft.errors import MemberFault
-from raft.features import FEATURE_LEVEL, LevelUnknown
+from raft.features import LevelUnknown
 from raft.recovery import read_member
 from raft.requests import Propose
 from raft.settings import RaftSettings

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from proto.objects_pb2 import Meta, Task, TaskRevision
+from proto.rules.levels import ISOLATION_LEVEL
 from proto.store_pb2 import TransactionResult
 from raft import revisions
 from raft import table as tables
-from raft.features import ISOLATION_LEVEL
 from raft.revisions import SHARED
 from raft.store import Store
 from raft.transaction import TransactionBuilder

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from daemon.state.permissions import asks
-from daemon.workloads.deploy.compose_level import says_storage
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.permission_checks import permission_warnings
 from proto.control_pb2 import AppSpec
@@ -15,6 +14,7 @@ from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
+from spec.levels import says_storage
 from spec.problems import At, Findings
 from spec.volumes.options import mount_of, settle_volume_options, volume_options_problem
 from spec.volumes.remotes import PROTOCOLS

@@ -14,7 +14,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("proto", "raft", "net", "storage", "runtime", "daemon")
@@ -23,7 +23,7 @@ LEVEL = FEATURE_LEVEL + 1
 GENERATE_SECONDS_MAX = 60
 
 _EDITS = {
-    "raft/features.py": [(f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {LEVEL}\n")],
+    "proto/rules/levels.py": [(f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {LEVEL}\n")],
     "proto/objects.proto": [
         (
             "message Service {\n",

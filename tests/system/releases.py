@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from lab.cluster import Lab
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.system.cluster import COMMAND_SECONDS_MAX, ROOT
 from tests.system.conftest import keep_logs, make_lab
 from tests.volumes.site import Site

@@ -10,7 +10,7 @@ import pytest
 
 from lab import formation
 from lab.layout import LabError
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.system import next_build
 from tests.system.cluster import APP, Cluster, Failed, steady_load
 from tests.system.conftest import keep_logs, make_lab

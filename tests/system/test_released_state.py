@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.system.backups import PASSPHRASE, join
 from tests.system.cluster import run_in_task, steady_load
 from tests.system.releases import COPIED, Released, released

@@ -16,7 +16,7 @@ from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
 from daemon.operations.upgrade.versions import FOLDER
 from lab import formation
 from proto.formats.packages import signed_text
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.system.cluster import APP, Cluster, steady_load
 from tests.system.conftest import make_lab
 

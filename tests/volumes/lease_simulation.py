@@ -20,8 +20,8 @@ from daemon.state import claims
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.nodes_pb2 import DaemonLife
+from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import Claim, VolumeReport
-from raft.features import DATA_LEVEL
 from raft.transaction import TransactionBuilder
 from storage import holds
 from tests.daemon.cluster_model import ClusterModel

@@ -10,7 +10,6 @@ from cli.commands.auth.grants import account_name, grant_of, grants_table, grant
 from cli.connection import connect
 from cli.credentials.exchange import parse_address
 from cli.failure import EXIT_OK
-from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.moments import lifetime_ms
 from cli.printing import output, words
 from proto import accounts_api_pb2 as api
@@ -56,7 +55,6 @@ def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountR
     request.addresses.extend(parse_address("--address", text) for text in options.address)
     cluster = connect(options)
     cluster.tenant = ""
-    require_level(cluster, asked, ACCESS_LEVEL, "accounts")  # an older daemon does not know the method
     reply = cluster.ask(asked).CreateAccount(request)
     for warning in reply.warnings:
         output.warn(warning)

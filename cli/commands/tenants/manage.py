@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from cli.commands.tenants.quotas import print_usage, require_known_limits, usage_cell
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output
 from proto import tenants_api_pb2 as api
 from proto.objects_pb2 import Tenant
+from proto.rules.levels import RECOVERY_LEVEL
 from spec.app import DEFAULT_TENANT
 from spec.kinds import Texts, one_of
 from spec.problems import At, Findings

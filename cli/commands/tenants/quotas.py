@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.feature_level import ACCESS_LEVEL, ISOLATION_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
 

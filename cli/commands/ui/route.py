@@ -7,12 +7,13 @@ from typing import Any
 
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK
-from cli.feature_level import MONITORING_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import ListRoutesRequest
 from proto.nodes_pb2 import WebPage
+from proto.rules.levels import MONITORING_LEVEL
 from proto.web_page_pb2 import SetWebPageRequest
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import WEB_PAGE_CONDITION

@@ -11,10 +11,11 @@ import grpc
 
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, SITES_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.moments import option_duration_ms, since_unix_ms
 from cli.printing import output, words
 from proto import data_backups_pb2 as messages
+from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS, LIVE, ORIGINAL, restore_words
 from spec.words import plural
 
@@ -90,7 +91,7 @@ def remove(options: argparse.Namespace) -> int:
     asked = "remove backups"
     if not (options.volume or options.target):
         raise CommandFailed(asked, "name a volume with --volume, or a target with --from for the state", EXIT_USAGE)
-    require_level(cluster := connect(options), asked, RECOVERY_LEVEL, "the removal of backups")
+    cluster = connect(options)
     request = messages.RemoveBackupsRequest(volume=options.volume, target=options.target, snapshots=options.backups)
     for each in cluster.ask(asked).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
         print(each.id[:ID_CHARACTERS])

@@ -9,9 +9,10 @@ from cli.commands.volumes import backups
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.feature_level import RECOVERY_LEVEL, require_level
+from cli.feature_level import require_level
 from cli.printing import output
 from proto.backup_policy_pb2 import BackupPolicy
+from proto.rules.levels import RECOVERY_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest
 from spec.volumes.backups import retention_words
 

@@ -24,8 +24,8 @@ from daemon.state.draft import Draft
 from proto.audit_pb2 import AuditRecord, StoreAuditRequest
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from spec.audit import record_line
 

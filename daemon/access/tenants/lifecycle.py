@@ -32,9 +32,9 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from proto.http_pb2 import Certificate
 from proto.oidc_pb2 import OidcRule
+from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from proto.tenants_api_pb2 import RemoveTenantReply, SetTenantReply, SetTenantRequest, TenantView
 from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL
 from raft.schema import KINDS, Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem

@@ -13,8 +13,8 @@ from daemon.state.draft import Draft
 from daemon.state.tenants import grant_hint, name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupTarget
 from proto.objects_pb2 import Tenant, Volume
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
-from raft.features import RECOVERY_LEVEL
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT

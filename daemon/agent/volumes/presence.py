@@ -17,8 +17,8 @@ from daemon.agent.volumes.role import RETRY_S, Host
 from proto.objects_pb2 import Volume
 from proto.process import beat
 from proto.process.signals import Signal
+from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
-from raft.features import DATA_LEVEL
 from spec.volumes.storage import SEARCHING, missing_words
 from storage import replica
 from storage.errors import StorageFailure

@@ -11,8 +11,8 @@ from daemon.leader.sessions import Sessions
 from daemon.leader.writer import Writer
 from proto.faults_pb2 import PlannerFault, ReportedFault
 from proto.process.fault_boundary import FaultBoundary
+from proto.rules.levels import ISOLATION_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ISOLATION_LEVEL
 from raft.store import Store
 
 SETTLE_S = 15.0  # after an election, until hosts and planners have reported again

@@ -6,8 +6,8 @@ import logging
 
 from daemon.leader.feature_level.plan import plan_level
 from daemon.leader.writer import Writer
+from proto.rules.levels import FEATURE_LEVEL
 from raft.cluster_level import level_of
-from raft.features import FEATURE_LEVEL
 from raft.member import Member
 from raft.store import Store
 

@@ -34,7 +34,7 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_steps import lose_with_host, waits_for
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 

@@ -16,8 +16,8 @@ from daemon.state.draft import Draft
 from daemon.state.site_rules import is_free_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
+from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeFind, VolumeReport
-from raft.features import DATA_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 

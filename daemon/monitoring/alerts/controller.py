@@ -40,8 +40,8 @@ from proto.maintenance_pb2 import Maintenance
 from proto.process import beat, clock
 from proto.process.fault_boundary import RoundFaultBoundary
 from proto.regions_pb2 import Region
+from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import level_of
-from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from spec.alerts import DEFAULT_ALERTS, REPORTED
 from spec.http.routes import CLUSTER_ISSUER

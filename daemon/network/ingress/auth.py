@@ -13,7 +13,7 @@ from daemon.state.webhooks import confined_problem
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, JwtAuth
 from proto.key_sets_pb2 import KeySet
-from raft.features import MONITORING_LEVEL
+from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
 from raft.view import whole
 from spec.http.auth import REFRESH_MS, key_set_name, newer_auth

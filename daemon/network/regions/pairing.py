@@ -19,7 +19,6 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.ids import is_id, new_id
 from daemon.state.draft import Draft
-from daemon.state.level import require_level
 from daemon.state.lookup import did_you_mean
 from daemon.state.rehearsal import refuse_in_rehearsal
 from daemon.state.tenants import as_delegated
@@ -30,7 +29,6 @@ from proto.formats import tickets
 from proto.objects_pb2 import Meta
 from proto.regions_pb2 import Region, RegionTickets
 from proto.rules.regions import PEERS_MAX, account_name, region_name_problem
-from raft.features import SITES_LEVEL
 from raft.store import Store
 
 INVITATION_VALID_MS_DEFAULT = 24 * HOUR_MS
@@ -163,7 +161,6 @@ def revoked_regions(store: Store) -> list[Region]:
 
 def _take_own_name(draft: Draft, given: str) -> str:
     store = draft.store
-    require_level(store, SITES_LEVEL, "regions")
     refuse_in_rehearsal(store, "pairings")
     cluster = cluster_of(store)
     name = given or cluster.region or cluster.meta.name

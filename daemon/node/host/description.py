@@ -13,7 +13,7 @@ from daemon.node.config.sections import Config
 from net import features as network_features
 from net.overlay.host_addresses import host_addresses
 from proto import objects_pb2 as objects
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from runtime.containerd.runtimes import installed
 
 MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd, which are no tasks

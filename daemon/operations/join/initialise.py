@@ -32,8 +32,8 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from proto.rules.addresses import place_text
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
-from raft.features import FEATURE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT

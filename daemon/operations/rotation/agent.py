@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.process.backoff import Backoff
 from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest, Rotation
-from raft.features import ACCESS_LEVEL, MONITORING_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL
 from raft.store import Store
 
 logger = logging.getLogger(__name__)

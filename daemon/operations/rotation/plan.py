@@ -5,7 +5,6 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.access.client_renewal import plan_admin
-from daemon.access.level import require_access_level
 from daemon.access.revocations import revocation_key
 from daemon.network.ingress.certificates.route_ca import replace_route_ca
 from daemon.node.errors import Kind, Refused
@@ -25,7 +24,7 @@ from proto.contexts_pb2 import RecordAdminRequest
 from proto.formats.authorities import AUTHORITIES_MAX, authorities_of, bundle_of, endorse
 from proto.http_pb2 import Certificate
 from proto.rotation_pb2 import Authority, Rotation, StartRotationReply, StartRotationRequest
-from raft.features import ACCESS_LEVEL
+from proto.rules.levels import ACCESS_LEVEL
 from raft.store import Store
 from spec.http.routes import CLUSTER_ISSUER
 
@@ -41,7 +40,6 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     empty if the caller may have none. Raises Refused."""
     store = draft.store
     _check(request)
-    require_access_level(store, "rotations")
     operator_key = _operator_key(request) if operator and request.ca else None
     key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
     cluster, cluster_key = deepcopy(cluster_of(store)), cluster_key_for(store, identity)

@@ -20,8 +20,8 @@ from daemon.node.rpc.service import CONTROL, Method
 from proto.contexts_pb2 import CreateContextReply, CreateContextRequest, RecordAdminRequest
 from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint
 from proto.process import beat, clock
+from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 
 RECORD_S_MAX = 3.0
 LOOK_S = 10.0

@@ -46,8 +46,9 @@ from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
 from proto.process import clock, side_loops
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
-from raft.features import FEATURE_LEVEL, level
+from raft.features import level
 
 
 class Membership(Protocol):

@@ -8,8 +8,8 @@ from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.routes import check_page_route
 from net.proxy.web_page import page_frontends
+from proto.rules.levels import MONITORING_LEVEL
 from proto.web_page_pb2 import SetWebPageRequest
-from raft.features import MONITORING_LEVEL
 from spec.http.routes import CLUSTER_ISSUER, ROUTE
 from spec.problems import At, Findings
 

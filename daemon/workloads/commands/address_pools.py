@@ -18,8 +18,8 @@ from daemon.state.leases import FLOATING_PREFIX, block_count
 from daemon.state.level import require_level
 from proto import objects_pb2 as objects
 from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
+from proto.rules.levels import MONITORING_LEVEL
 from proto.rules.paths import INNER_POOL
-from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from spec.words import names_text
 

@@ -14,7 +14,7 @@ from daemon.state.tasks import after_end, ended, named_volumes, succeeded, wante
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 
 NAME_CHARACTERS_MAX = 63  # a label of DNS
 ONCE_CHARACTERS = 6

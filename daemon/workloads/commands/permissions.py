@@ -32,8 +32,8 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, PermissionView
 from proto.rules.addresses import parse_network
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
+from proto.rules.levels import ACCESS_LEVEL, COMPOSE_LEVEL, SITES_LEVEL
 from proto.rules.roles import scope_text
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, SITES_LEVEL
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import normalise

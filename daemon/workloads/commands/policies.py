@@ -19,7 +19,7 @@ from net.firewall.policy_chains import selectors
 from net.policy import EGRESS, INGRESS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import SITES_LEVEL
+from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT

@@ -13,7 +13,7 @@ from daemon.state.services import is_job, slots_of
 from daemon.state.usage import Holdings, usage_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import ACCESS_LEVEL, ISOLATION_LEVEL, WORKLOADS_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.problems import At, Findings

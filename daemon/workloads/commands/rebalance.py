@@ -11,7 +11,7 @@ from daemon.state.draft import Draft
 from daemon.state.tenants import name_in_cluster, tenant_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.view import StoreView
 
 MOVES_A_MINUTE_MAX = 600

@@ -15,7 +15,7 @@ from daemon.state.task_steps import tell_to_stop
 from daemon.state.tasks import assigned, wanted
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 
 RESTARTED = "restarted by an operator"

@@ -10,7 +10,7 @@ from daemon.state.leases import LeasePool
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 
 Rollout = objects.Rollout

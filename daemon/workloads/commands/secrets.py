@@ -18,7 +18,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.view import nameable
 from spec.app import DEFAULT_TENANT

@@ -12,8 +12,8 @@ from daemon.state.services import Part, called, external_ids
 from daemon.state.volumes import bind
 from daemon.workloads.commands.volume_schedules import check_schedule
 from proto import objects_pb2 as objects
+from proto.rules.levels import STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
-from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.view import nameable
 from spec.app import part_name_problem

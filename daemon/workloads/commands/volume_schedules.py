@@ -13,7 +13,7 @@ from daemon.state.tenants import tenant_of
 from daemon.state.volumes import key_in_file
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.objects_pb2 import Service, Volume
-from raft.features import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import At, Findings
 from spec.volumes.backups import check_policy, retention_words
 from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots

@@ -22,8 +22,8 @@ from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_schedules import change_schedule
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
+from proto.rules.levels import DATA_LEVEL, STORAGE_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
-from raft.features import DATA_LEVEL, STORAGE_LEVEL
 from raft.store import Store
 from spec.app import part_name_problem
 from spec.volumes.storage import (

@@ -14,7 +14,7 @@ from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.volume_schedules import set_policy
 from proto import control_pb2 as control
 from proto.objects_pb2 import ServiceSpec, Volume
-from raft.features import RECOVERY_LEVEL, SITES_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from raft.store import Store
 from spec.volumes.backup_recipes import has_dump
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level

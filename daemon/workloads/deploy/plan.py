@@ -32,7 +32,6 @@ from daemon.workloads.commands.services import mark_removing, plan_remove_app, p
 from daemon.workloads.deploy.backups import change_policy, check_hooks, check_policy, policy_warnings
 from daemon.workloads.deploy.builtin_networks import settle_builtin_networks
 from daemon.workloads.deploy.checks import check_app
-from daemon.workloads.deploy.compose_level import has_hostname_template, says_compose, says_storage
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.exports import check_exports
 from daemon.workloads.deploy.external import check_shared_name, names_external, settle_external
@@ -51,13 +50,12 @@ from daemon.workloads.deploy.warnings import warnings_of
 from daemon.workloads.deploy.zones import check_zones, zone_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
-from spec.exports import uses_regions
 from spec.http.files import all_files
-from spec.http.level import has_new_keys
 from spec.kinds import Pairs
+from spec.levels import levels_needed
 from spec.problems import At, Findings
 from spec.volumes.options import settle_volume_options
 from spec.volumes.storage import settled, volume_and_slots
@@ -258,8 +256,6 @@ class _Deploy:
         table, draft = self.store.table(objects.Volume), self.draft
         for name in sorted(self.app.volumes):
             spec = self.app.volumes[name]
-            if spec.HasField("storage"):
-                self.draft.needs(STORAGE_LEVEL)
             if spec.external:
                 continue
             check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
@@ -304,22 +300,7 @@ class _Deploy:
                     self.reply.volumes_changed.append(before.meta.name)
 
     def services(self) -> None:
-        newer = any(says_compose(spec) for spec in self.app.services.values())
-        self.draft.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
-        if any(says_storage(spec) for spec in self.app.services.values()):
-            self.draft.needs(STORAGE_LEVEL)
-        if any(spec.HasField("alerts") for spec in self.app.services.values()):
-            self.draft.needs(MONITORING_LEVEL)
-        if any(
-            spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in self.app.services.values()
-        ):
-            self.draft.needs(SITES_LEVEL)
-        if any(map(has_hostname_template, self.app.services.values())):
-            self.draft.needs(DATA_LEVEL)
-        if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
-            self.draft.needs(MONITORING_LEVEL)
-        if any(map(uses_regions, self.app.services.values())):
-            self.draft.needs(SITES_LEVEL)
+        self.draft.needs(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

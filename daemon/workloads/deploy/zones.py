@@ -12,7 +12,7 @@ from daemon.state.services import volume_of
 from daemon.state.tasks import age_key, named_volumes, wanted
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import SITES_LEVEL
+from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
 from spec.volumes.storage import fails_over
 from spec.zones import is_kept

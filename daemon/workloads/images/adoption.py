@@ -9,7 +9,7 @@ from daemon.state.images import SHARED, ImageScope, find_image, image_named, ima
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
-from raft.features import ACCESS_LEVEL
+from proto.rules.levels import ACCESS_LEVEL
 from raft.view import whole
 from runtime.images.names import with_digest
 

@@ -25,7 +25,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats import shipped_files
 from proto.formats.shipped_files import is_project_files
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
 from raft.view import nameable, whole
 from runtime.errors import InvalidRequest

@@ -10,7 +10,7 @@ from daemon.state.draft import Draft
 from daemon.state.images import tenant_scope
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import ACCESS_LEVEL, DATA_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, DATA_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
 from runtime.registry.address import Endpoint, ImageName, Source

@@ -10,8 +10,8 @@ import pytest
 
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from cli.feature_level import FILES_LEVEL
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import WORKLOADS_LEVEL
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
 
@@ -132,7 +132,7 @@ def test_a_leader_that_knows_no_secrets_is_not_asked_to_deploy_them(
         assert ended.code
         assert "need feature level 2, the cluster is at 1" in ended.err
         assert not server.asked(method)
-    server.on("GetCluster", cluster_at(FILES_LEVEL))
+    server.on("GetCluster", cluster_at(WORKLOADS_LEVEL))
     server.on("PlanApp", control_pb2.PlanAppReply())
     assert fairway("plan", str(path)).code == 0
     (request,) = server.asked("PlanApp")

@@ -16,7 +16,7 @@ from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.host_pb2 import TaskReport
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 from tests.daemon.leader.orchestration.services.replicas import running

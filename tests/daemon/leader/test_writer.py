@@ -13,9 +13,9 @@ from daemon.leader.writer import NO_LEADER, UNKNOWN, Writer
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
+from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
-from raft.features import FEATURE_LEVEL
 from raft.member import Member
 from raft.store import Store
 from raft.transaction import TransactionBuilder, resolved

@@ -8,8 +8,8 @@ from daemon.access.tenants.lifecycle import plan_create_tenant
 from daemon.state import stored_bytes as counting
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
+from proto.rules.levels import ISOLATION_LEVEL, SITES_LEVEL
 from proto.tenants_api_pb2 import SetTenantRequest
-from raft.features import ISOLATION_LEVEL, SITES_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.leader.distribution.fleet import model_of
 from tests.daemon.plans import run_plan

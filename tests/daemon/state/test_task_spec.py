@@ -13,7 +13,7 @@ from daemon.workloads.commands.restart import plan_restart
 from daemon.workloads.commands.services import plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import ISOLATION_LEVEL, SITES_LEVEL
+from proto.rules.levels import ISOLATION_LEVEL, SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.leader.distribution.fleet import change, model_of
 from tests.daemon.plans import transaction_of

@@ -27,8 +27,8 @@ from proto.contexts_pb2 import GetContextRequest
 from proto.control_pb2 import RaftStatusRequest
 from proto.formats import keys, tickets
 from proto.rules.callers import METHODS
+from proto.rules.levels import ACCESS_LEVEL
 from proto.rules.roles import ROLES, Verb
-from raft.features import ACCESS_LEVEL
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, put, with_token
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.wires.sockets import SimulatedSockets

@@ -22,7 +22,7 @@ from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2 import CreateTokenRequest, GetClusterRequest
 from proto.formats import keys
 from proto.objects_pb2 import NODE_ROLE_WORKER
-from raft.features import ACCESS_LEVEL
+from proto.rules.levels import ACCESS_LEVEL
 from tests.simulated.access.accounts import add_account, grant, pem_of, put, stored_contexts
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host

@@ -10,7 +10,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.state.backups import may_use
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupTarget
-from raft.features import SITES_LEVEL
+from proto.rules.levels import SITES_LEVEL
 from tests.daemon.cluster_model import ClusterModel
 from tests.damage import commands_in
 from tests.simulated.access.accounts import add_account, add_tenant, grant

@@ -32,9 +32,9 @@ from daemon.workloads.commands.volumes import explain, plan_change, plan_export
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
 from proto.process import clock
+from proto.rules.levels import FEATURE_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest
 from proto.volume_data_pb2 import VolumeTarget
-from raft.features import FEATURE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import full_name

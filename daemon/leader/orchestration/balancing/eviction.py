@@ -19,7 +19,7 @@ from daemon.state.migration import begin_move, moves
 from daemon.state.tasks import age_key, wanted
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 
 LEAVE_AFTER_MS = 60_000  # what is over by then was not worth a move
 AT_ONCE_MAX = 2

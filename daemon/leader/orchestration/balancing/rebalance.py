@@ -31,7 +31,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, pending, settled, wanted
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 
 LOAD_STEP = LOAD_PARTS // 10  # so much fuller is the old host than the new one will be

@@ -8,7 +8,7 @@ from daemon.node.errors import Refused
 from daemon.state.level import require_level
 from daemon.state.permissions import is_strict
 from proto.http_pb2 import OwnCertificate, RouteTls
-from raft.features import MONITORING_LEVEL
+from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
 from spec.http.certificates import bundle_in, is_in_order
 from spec.words import utc_text

@@ -12,9 +12,9 @@ from daemon.state.claims import is_leased
 from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.rules.levels import RECOVERY_LEVEL
 from proto.storage_pb2 import Claim
 from proto.webhooks_pb2 import Webhook
-from raft.features import RECOVERY_LEVEL
 from spec.rehearsal import HELD_BACK, HELD_THINGS
 from spec.volumes.storage import CSI
 

@@ -34,8 +34,8 @@ from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume
 from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
 from proto.process.signals import Signal
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
-from raft.features import RECOVERY_LEVEL
 
 POLL_S = 30.0
 CALL_S_MAX = 10.0

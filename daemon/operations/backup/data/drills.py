@@ -16,7 +16,7 @@ from daemon.workloads.commands.jobs import once_of, spec_once
 from proto.data_backups_pb2 import BackupResult, BackupRun
 from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Volume
 from proto.rules.cron import parse
-from raft.features import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.store import Store
 from spec.volumes.backups import DUMP
 from spec.volumes.storage import IMAGE, full_name

@@ -19,8 +19,8 @@ from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
 from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
-from raft.features import RECOVERY_LEVEL
 from raft.store import Store
 from spec.volumes.backup_recipes import with_commands
 from spec.volumes.backups import STOPPED

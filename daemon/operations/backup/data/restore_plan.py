@@ -29,9 +29,9 @@ from daemon.workloads.commands.volume_import import volume_to_fill
 from daemon.workloads.commands.volumes import give_up_data, is_template
 from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
 from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
+from proto.rules.levels import RECOVERY_LEVEL
 from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import level_of
-from raft.features import RECOVERY_LEVEL
 from raft.store import Store
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, full_name

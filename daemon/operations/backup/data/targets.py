@@ -21,7 +21,7 @@ from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.tenants import name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
 from proto.objects_pb2 import Meta, Tenant, Volume
-from raft.features import SITES_LEVEL
+from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
 from spec.forms import NAME
 from spec.problems import At, Findings

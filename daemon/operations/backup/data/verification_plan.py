@@ -6,8 +6,8 @@ from daemon.state.backups import Subject, policy_of, status_of
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupTarget, BackupVerification
 from proto.objects_pb2 import Volume
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
-from raft.features import RECOVERY_LEVEL
 
 INTERVAL_MS = 86_400_000
 REST_FACTOR = 20  # of the time that a verification took

@@ -9,10 +9,8 @@ from daemon.monitoring.alerts.plan import plan_silenced
 from daemon.monitoring.alerts.silences import plan_end, plan_silence
 from daemon.monitoring.alerts.states import in_order, is_open
 from daemon.node.errors import Refused
-from daemon.state.level import require_level
 from proto import alerts_pb2 as alerts
 from proto.process import clock
-from raft.features import MONITORING_LEVEL
 
 DETAILED_BYTES_MAX = 1 << 20  # of a reply; further alerts come without their log lines
 
@@ -22,7 +20,6 @@ class ControlAlerts:
 
     async def list_alerts(self, request: alerts.ListAlertsRequest, call: Call) -> alerts.ListAlertsReply:
         store, now_unix_ms = await call.current_store(), clock.unix_ms()
-        require_level(store, MONITORING_LEVEL, "alerts")
         reply, size_bytes = alerts.ListAlertsReply(), 0
         for alert in in_order(store.table(alerts.Alert)):
             if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
@@ -37,7 +34,6 @@ class ControlAlerts:
         return reply
 
     async def create_silence(self, request: alerts.CreateSilenceRequest, call: Call) -> alerts.CreateSilenceReply:
-        require_level(call.store, MONITORING_LEVEL, "silences")
         tenant = call.tenant if call.is_for_tenant else ""
         reply = await call.commit(lambda draft: plan_silence(draft, request, tenant, call.actor))
         await _mark(call)

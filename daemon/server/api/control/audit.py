@@ -11,13 +11,14 @@ from daemon.access.audit.filtering import is_shown
 from daemon.access.audit.index import AuditIndex
 from daemon.access.audit.retention.plan import retention_of
 from daemon.access.call import Call
-from daemon.access.level import require_access_level
 from daemon.node.errors import Refused
 from daemon.node.rpc.service import Send
 from daemon.state.draft import Draft
+from daemon.state.level import require_level
 from proto import audit_pb2 as audit
 from proto import objects_pb2 as objects
 from proto.process import clock
+from proto.rules.levels import ACCESS_LEVEL
 from raft.store import Store
 from spec.audit import retention_problem
 
@@ -85,4 +86,4 @@ class ControlAudit:
 
 
 def _require_log(store: Store) -> None:
-    require_access_level(store, "nothing is recorded yet; audit records")
+    require_level(store, ACCESS_LEVEL, "nothing is recorded yet; audit records")

@@ -21,8 +21,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
+from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.errors import NotServed
-from raft.features import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.schema import without_secrets
 
 

@@ -31,7 +31,7 @@ from daemon.state.volume_release import is_being_released
 from proto import data_backups_pb2 as messages
 from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
-from raft.features import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL
 from raft.schema import without_secrets
 from raft.view import whole
 from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words

@@ -17,8 +17,8 @@ from daemon.workloads.commands.cluster_address import check_new_address
 from proto import control_pb2 as control
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.http_pb2 import Fault
+from proto.rules.levels import ACCESS_LEVEL
 from proto.webhooks_pb2 import Webhook
-from raft.features import ACCESS_LEVEL
 from raft.schema import Kind as StoredKind
 from raft.schema import kind_of_table, without_secrets
 from spec.app import DEFAULT_TENANT

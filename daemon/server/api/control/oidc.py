@@ -6,7 +6,6 @@ from copy import deepcopy
 
 from daemon.access.accounts import grant_warnings
 from daemon.access.call import Call
-from daemon.access.level import require_access_level
 from daemon.access.oidc import providers as plan
 from daemon.access.oidc.http import Web
 from daemon.access.oidc.issuer import Issuer
@@ -30,7 +29,6 @@ class ControlOidc:
 
     async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
         store, name = await call.current_store(), request.provider.meta.name
-        require_access_level(store, "identity providers")
         before = plan.find_provider(store, name) if request.update else None
         request.provider.sealed_session_key = new_key()
         if before is None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from daemon.access.call import Call
-from daemon.access.level import require_access_level
 from daemon.access.tenants.lifecycle import plan_create_tenant, plan_remove_tenant, plan_update_tenant, tenant_views
 from daemon.state.draft import Plan
+from daemon.state.level import require_level
 from proto import tenants_api_pb2 as api
+from proto.rules.levels import ACCESS_LEVEL
 
 
 class ControlTenants:
@@ -30,11 +31,9 @@ class ControlTenants:
         return await call.commit(lambda draft: plan_remove_tenant(draft, request.name))
 
     async def check_tenants(self, _request: api.CheckTenantsRequest, call: Call) -> api.CheckTenantsReply:
-        require_access_level(call.store, "tenants")
+        require_level(call.store, ACCESS_LEVEL, "tenants")
         return api.CheckTenantsReply()
 
 
 async def _set(call: Call, request: api.SetTenantRequest, plan: Plan[api.SetTenantReply]) -> api.SetTenantReply:
-    await call.current_store()
-    require_access_level(call.store, "tenants")
     return await call.dry_run(plan) if request.plan_only else await call.commit(plan, request.request_id)

@@ -14,7 +14,7 @@ from daemon.workloads.commands.services import plan_remove_app
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from spec.files import FILE_BYTES_MAX
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 from tests.daemon.plans import run_plan, transaction_of

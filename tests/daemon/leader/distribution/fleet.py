@@ -22,7 +22,7 @@ from daemon.state.draft import Draft, Plan
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, service_spec
 from tests.daemon.plans import run_plan

@@ -19,7 +19,7 @@ from daemon.workloads.commands.services import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport, HostState
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.daemon.cluster_model import ClusterModel, app_spec, with_volume
 from tests.daemon.leader.distribution.fleet import Fleet, change, in_fleet, known, model_of, on
 from tests.daemon.plans import transaction_of

@@ -11,8 +11,8 @@ from daemon.network.ingress.listing import list_routes
 from daemon.network.ingress.route_names import RouteNames
 from daemon.node.errors import Refused
 from daemon.state.leases import LeasePool
-from spec.http.level import has_new_keys
 from spec.http.routes import match_text
+from spec.levels import has_new_keys
 from tests.daemon.access.tenants.shared_cluster import SharedCluster
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.network.ingress.apps import app_with

@@ -27,7 +27,7 @@ from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
 from proto.rotation_pb2 import Authority
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from tests.daemon.small_cluster import ADDRESS, SmallCluster, config_in, now_unix_ms
 
 DEADLINE_S = 60

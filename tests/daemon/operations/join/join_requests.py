@@ -11,7 +11,7 @@ from daemon.state.leases import LeasePool
 from net.addresses import tunnel_mac
 from proto import host_pb2
 from proto import objects_pb2 as objects
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.plans import run_plan
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms

@@ -11,7 +11,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity import keys
 from proto import host_pb2
 from proto import objects_pb2 as objects
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from raft.schema import kind_of_message
 from raft.transaction import TransactionBuilder
 from tests.daemon.operations.join.join_requests import asking, change_token, plan

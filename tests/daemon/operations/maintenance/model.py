@@ -14,7 +14,7 @@ from daemon.workloads.commands.nodes import plan_update_node
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, ProgramStatus, SteerMaintenanceRequest, VerifyHostReply
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 from spec.maintenance.runs import step_of, step_text
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import transaction_of

@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import AUTHORITIES_MAX, endorse, fingerprints, verified
 from proto.http_pb2 import Certificate
 from proto.rotation_pb2 import StartRotationRequest
-from raft.features import ACCESS_LEVEL
+from proto.rules.levels import ACCESS_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.plans import transaction_of
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms

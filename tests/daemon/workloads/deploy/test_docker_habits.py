@@ -12,7 +12,7 @@ from daemon.state.draft import Draft
 from daemon.state.templates import filled_task
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
-from raft.features import DATA_LEVEL
+from proto.rules.levels import DATA_LEVEL
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import run_plan, transaction_of
 

@@ -9,7 +9,7 @@ from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import objects_pb2 as objects
 from proto import why_pb2
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 from tests.daemon.plans import run_plan
 

@@ -15,7 +15,7 @@ from daemon.state.draft import Draft
 from daemon.workloads.images import registries as registry_plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 from runtime.registry.address import Endpoint, parse_name
 from tests.daemon.cluster_model import ClusterModel

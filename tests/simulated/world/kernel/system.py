@@ -20,7 +20,7 @@ from net.features import HOST_NETWORK
 from net.neighbours.networks import HostNetwork
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
-from raft.features import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host

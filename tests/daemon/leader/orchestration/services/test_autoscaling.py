@@ -18,7 +18,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from proto.host_pb2 import TaskLoad
-from raft.features import WORKLOADS_LEVEL
+from proto.rules.levels import WORKLOADS_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import IMAGE, ClusterModel, app_spec, service_spec
 from tests.daemon.plans import transaction_of

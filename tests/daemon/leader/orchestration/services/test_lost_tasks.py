@@ -18,8 +18,8 @@ from daemon.state.tasks import alive, serving
 from daemon.workloads.commands.restart import plan_restart
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport
+from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import Claim, Storage
-from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.leader.orchestration.placement.volume_model import COPIED
 from tests.daemon.leader.orchestration.placement.volume_model import Model as VolumeModel

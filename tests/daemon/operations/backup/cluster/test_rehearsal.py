@@ -13,8 +13,8 @@ from daemon.state.claims import grant
 from daemon.state.draft import Draft
 from daemon.workloads.commands.volumes import plan_change
 from proto import objects_pb2 as objects
+from proto.rules.levels import SITES_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest
-from raft.features import SITES_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import run_pass, run_plan, transaction_of

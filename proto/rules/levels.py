@@ -1,0 +1,14 @@
+"""Defines the feature levels. raft/features.py explains when a change needs a new one."""
+
+from __future__ import annotations
+
+WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run all the time; secrets and configs
+COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
+STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
+DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
+ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
+MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, new keys of routes, partial views
+SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions, backups
+ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision, quotas of stored bytes
+RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
+FEATURE_LEVEL = 9

@@ -1,0 +1,100 @@
+"""Lists the feature level that each part of an app needs, for the command line and the leader alike. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from google.protobuf.message import Message
+
+from proto import objects_pb2 as objects
+from proto.control_pb2 import AppSpec, VolumeSpec
+from proto.http_pb2 import Http
+from proto.rules.container_rules import STORAGE_LEVEL_FILE_SYSTEMS
+from proto.rules.levels import (
+    COMPOSE_LEVEL,
+    DATA_LEVEL,
+    MONITORING_LEVEL,
+    RECOVERY_LEVEL,
+    SITES_LEVEL,
+    STORAGE_LEVEL,
+    WORKLOADS_LEVEL,
+)
+from spec.exports import uses_regions
+from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+
+FIRST_NEW_FIELD = 40  # in every message of proto/http.proto
+
+# First and last number of the fields that came with the level.
+_FIELDS: dict[str, tuple[int, int]] = {
+    "ServiceSpec": (70, 79),
+    "ContainerSpec": (90, 99),
+    "Mount": (30, 44),
+    "Dependency": (10, 14),
+    "PortSpec": (20, 24),
+}
+
+
+def says_compose(spec: objects.ServiceSpec) -> bool:
+    """Whether it takes COMPOSE_LEVEL to carry it out."""
+    parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
+    return any(_says(part) for part in parts)
+
+
+def says_storage(spec: objects.ServiceSpec) -> bool:
+    """Whether it takes STORAGE_LEVEL to carry it out."""
+    return any(mount.file_system in STORAGE_LEVEL_FILE_SYSTEMS for mount in spec.container.mounts)
+
+
+def has_hostname_template(spec: objects.ServiceSpec) -> bool:
+    """Whether it takes DATA_LEVEL to carry it out. Older hosts pass on templates in variables as they always have."""
+    return "{{" in spec.container.hostname
+
+
+def _says(part: Message) -> bool:
+    first, last = _FIELDS[part.DESCRIPTOR.name]
+    return any(first <= field.number <= last for field, _ in part.ListFields())
+
+
+def has_new_keys(message: Message) -> bool:
+    """Of an Http, or a part of one."""
+    for field, value in message.ListFields():
+        if field.number >= FIRST_NEW_FIELD:
+            return True
+        kind = field.message_type
+        is_part = kind is not None and kind.file is Http.DESCRIPTOR.file and not kind.GetOptions().map_entry
+        if is_part and any(map(has_new_keys, [value] if isinstance(value, Message) else value)):
+            return True
+    return False
+
+
+# Each row has a level, a plural for messages, and whether a service uses it.
+_OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ...] = (
+    (WORKLOADS_LEVEL, "secrets and configs", lambda spec: spec.container.files),
+    (COMPOSE_LEVEL, "routes and the mesh", lambda spec: spec.HasField("http")),
+    (COMPOSE_LEVEL, "the Compose keys that are new in 0.3", says_compose),
+    (STORAGE_LEVEL, "mounts of SMB 3, Ceph and GlusterFS", says_storage),
+    (DATA_LEVEL, "unordered restarts", lambda spec: spec.stateful.unordered_restarts),
+    (DATA_LEVEL, "templates in host names", has_hostname_template),
+    (MONITORING_LEVEL, "the keys of x-fairway.http that are new in 0.6", lambda spec: has_new_keys(spec.http)),
+    (MONITORING_LEVEL, "alerts", lambda spec: spec.HasField("alerts")),
+    (MONITORING_LEVEL, "metrics ports of services", lambda spec: spec.HasField("metrics")),
+    (
+        SITES_LEVEL,
+        "on_unhealthy and outdated_image",
+        lambda spec: spec.container.probes.keep_unhealthy or spec.alerts.outdated_image,
+    ),
+    (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
+    (SITES_LEVEL, "exports and policies for other regions", uses_regions),
+    (RECOVERY_LEVEL, RECOVERY_KEYS, lambda spec: needs_recovery_level(spec.backup)),
+)
+_OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
+    (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),
+    (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
+    (RECOVERY_LEVEL, "drills", lambda spec: spec.backup.drill_cron),
+)
+
+
+def levels_needed(app: AppSpec) -> Iterator[tuple[int, str]]:
+    """Yields each level that the app needs, with a plural that says what needs it."""
+    yield from ((level, what) for level, what, uses in _OF_SERVICES if any(map(uses, app.services.values())))
+    yield from ((level, what) for level, what, uses in _OF_VOLUMES if any(map(uses, app.volumes.values())))
