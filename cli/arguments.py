@@ -13,7 +13,7 @@ from cli.catalogue import families as catalogue
 from cli.catalogue.command import Command, OneName, Option
 from cli.catalogue.form_options import options_of
 from cli.failure import EXIT_CODES_HELP, EXIT_USAGE
-from cli.typing_slips import meant
+from cli.suggestions import meant
 
 _CONNECTION_HELP = """Run 'fairway COMMAND --help' for more information on a command.
 

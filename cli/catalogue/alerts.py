@@ -17,6 +17,7 @@ ALERTS: tuple[Command, ...] = (
             QUIET,
             OUTPUT,
         ),
+        method="ListAlerts",
     ),
     Command(
         "alert show",
@@ -24,6 +25,7 @@ ALERTS: tuple[Command, ...] = (
         "Show alerts with their reason, advice and last log lines.",
         ("fairway alert show shop/web", "fairway alert show host-down"),
         (option("target", metavar="ALERT", help="ID, name or subject of an alert"), OUTPUT),
+        method="ListAlerts",
     ),
     Command(
         "alert silence",
@@ -42,6 +44,7 @@ ALERTS: tuple[Command, ...] = (
             option("--comment", metavar="TEXT", default="", help="why"),
             OUTPUT,
         ),
+        method="CreateSilence",
     ),
     Command(
         "alert test",
@@ -49,6 +52,7 @@ ALERTS: tuple[Command, ...] = (
         "Send a test alert to the webhooks that get alerts, and show their answers. Exits with 1 if one fails.",
         ("fairway alert test", "fairway alert test team mail"),
         (option("names", metavar="WEBHOOK", nargs="*", help="only these webhooks"), OUTPUT),
+        method="TestWebhooks",
     ),
     Command(
         "alert silences",
@@ -56,6 +60,7 @@ ALERTS: tuple[Command, ...] = (
         "List the silences.",
         ("fairway alert silences",),
         (ALL_TENANTS, QUIET, OUTPUT),
+        method="ListAlerts",
     ),
     Command(
         "alert unsilence",
@@ -63,5 +68,6 @@ ALERTS: tuple[Command, ...] = (
         "End a silence.",
         ("fairway alert unsilence k3v9q2mx",),
         (option("silence", metavar="SILENCE", help="ID of the silence"), OUTPUT),
+        method="CreateSilence",
     ),
 )

@@ -73,6 +73,7 @@ APPS: tuple[Command, ...] = (
             accepted("--prune", "--remove-orphans"),
             OUTPUT,
         ),
+        method="DeployApp",
     ),
     Command(
         "plan",
@@ -80,6 +81,7 @@ APPS: tuple[Command, ...] = (
         "Show what a deploy would change.",
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
         (*COMPOSE, regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"), OUTPUT),
+        method="PlanApp",
     ),
     Command(
         "config",
@@ -114,6 +116,7 @@ APPS: tuple[Command, ...] = (
             flag("--no-consistency", help="do not check references between services, networks and volumes"),
             accepted("--no-normalize", "--no-env-resolution"),
         ),
+        method="CreateFile",
     ),
     Command(
         "down",
@@ -128,6 +131,7 @@ APPS: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
+        method="RemoveApp",
     ),
     Command(
         "scale",
@@ -139,6 +143,7 @@ APPS: tuple[Command, ...] = (
             option("--replicas", metavar="N", default="", help="number of tasks for services given without =N"),
             OUTPUT,
         ),
+        method="ScaleService",
     ),
     Command(
         "rm",
@@ -151,6 +156,7 @@ APPS: tuple[Command, ...] = (
             accepted("-f", "--force", "-y", "--yes"),
             OUTPUT,
         ),
+        method="RemoveApp",
     ),
     Command(
         "exec",
@@ -164,6 +170,7 @@ APPS: tuple[Command, ...] = (
             option("target", metavar="TASK|SERVICE"),
             option("command", metavar="-- COMMAND", nargs="...", help="command and arguments"),
         ),
+        method="Exec",
     ),
     Command(
         "run",
@@ -190,6 +197,7 @@ APPS: tuple[Command, ...] = (
                 help="command and arguments (default: the command of the service or image)",
             ),
         ),
+        method="RunOnce",
     ),
     Command(
         "trigger",
@@ -197,8 +205,16 @@ APPS: tuple[Command, ...] = (
         "Start a job now and wait for it to finish.",
         ("fairway trigger shop/report", "fairway trigger report --detach"),
         (option("service", metavar="JOB"), DETACH, TIMEOUT, OUTPUT),
+        method="TriggerJob",
     ),
-    Command("ls", "cli.commands.apps:ls", "List apps.", ("fairway ls", "fairway ls -q"), (ALL_TENANTS, QUIET, OUTPUT)),
+    Command(
+        "ls",
+        "cli.commands.apps:ls",
+        "List apps.",
+        ("fairway ls", "fairway ls -q"),
+        (ALL_TENANTS, QUIET, OUTPUT),
+        method="ListApps",
+    ),
     Command(
         "ps",
         "cli.commands.apps:ps",
@@ -214,6 +230,7 @@ APPS: tuple[Command, ...] = (
             QUIET,
             WIDE,
         ),
+        method="ListApps",
     ),
     Command(
         "why",
@@ -221,6 +238,7 @@ APPS: tuple[Command, ...] = (
         "Explain why tasks are pending, node by node, and what would help.",
         ("fairway why web.3", "fairway why shop/web", "fairway why shop/web -o json"),
         (option("target", metavar="TASK|SERVICE"), OUTPUT),
+        method="ListApps",
     ),
     Command(
         "show",
@@ -228,6 +246,7 @@ APPS: tuple[Command, ...] = (
         "Show the tasks, addresses, ports and settings of a service.",
         ("fairway show shop/web",),
         (option("service", metavar="SERVICE|APP/SERVICE"), OUTPUT),
+        method="ListApps",
     ),
     Command(
         "logs",
@@ -280,6 +299,7 @@ APPS: tuple[Command, ...] = (
             option("targets", metavar="TASK|SERVICE|APP", nargs="*"),
             OUTPUT,
         ),
+        method="Logs",
     ),
     Command(
         "events",
@@ -294,5 +314,6 @@ APPS: tuple[Command, ...] = (
             ALL_TENANTS,
             OUTPUT,
         ),
+        method="ListApps",
     ),
 )

@@ -19,6 +19,7 @@ AUDIT: tuple[Command, ...] = (
             flag("--refused", help="show only refused calls"),
             OUTPUT,
         ),
+        method="ListAudit",
     ),
     Command(
         "audit retention",
@@ -30,5 +31,6 @@ AUDIT: tuple[Command, ...] = (
             option("--size", metavar="SIZE", default="", help="keep at most this much (default 8MiB)"),
             OUTPUT,
         ),
+        method="admin",
     ),
 )

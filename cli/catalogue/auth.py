@@ -55,6 +55,7 @@ AUTH: tuple[Command, ...] = (
             ADDRESS,
             OUTPUT,
         ),
+        method="GetCluster",
     ),
     Command(
         "auth token create",
@@ -115,7 +116,12 @@ AUTH: tuple[Command, ...] = (
         (_NAME, OUTPUT),
     ),
     Command(
-        "auth whoami", f"{_OWN}whoami", "Show your identity and grants.", ("fairway auth whoami",), (QUIET, OUTPUT)
+        "auth whoami",
+        f"{_OWN}whoami",
+        "Show your identity and grants.",
+        ("fairway auth whoami",),
+        (QUIET, OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "auth can-i",
@@ -128,6 +134,7 @@ AUTH: tuple[Command, ...] = (
             flag("-q", "--quiet", help="print nothing"),
             OUTPUT,
         ),
+        method="GetCluster",
     ),
     *ROTATION,
 )

@@ -40,6 +40,7 @@ BUDGETS: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
+        method="admin",
     ),
     Command(
         "quota set",
@@ -61,6 +62,7 @@ BUDGETS: tuple[Command, ...] = (
         "List the quota and usage of each tenant.",
         ("fairway quota ls", "fairway quota ls -o json"),
         (QUIET, OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "quota show",
@@ -68,6 +70,7 @@ BUDGETS: tuple[Command, ...] = (
         "Show the quota and usage of a tenant.",
         ("fairway quota show default",),
         (_TENANT, OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "quota rm",

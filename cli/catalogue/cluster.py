@@ -44,6 +44,7 @@ CLUSTER: tuple[Command, ...] = (
         "Show the status of the cluster and this host.",
         ("fairway status",),
         (regions("listing:status", "show the full status of these regions"), OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "init",
@@ -130,6 +131,7 @@ CLUSTER: tuple[Command, ...] = (
         "List nodes.",
         ("fairway node ls", "fairway node ls --summary"),
         (SUMMARY, QUIET, WIDE),
+        method="GetCluster",
     ),
     Command(
         "node show",
@@ -137,6 +139,7 @@ CLUSTER: tuple[Command, ...] = (
         "Show the resources, software, conditions and devices of a node.",
         ("fairway node show host-2",),
         (NODE, OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "node cordon",
@@ -199,6 +202,7 @@ CLUSTER: tuple[Command, ...] = (
             flag("-v", "--verbose", help="list every item, largest first, with the reason for keeping it"),
             OUTPUT,
         ),
+        method="ReadSpace",
     ),
     Command(
         "prune",
@@ -212,6 +216,7 @@ CLUSTER: tuple[Command, ...] = (
             flag("--dry-run", help="only print what would be removed"),
             OUTPUT,
         ),
+        method="admin",
     ),
     Command(
         "net grow",
@@ -224,6 +229,7 @@ CLUSTER: tuple[Command, ...] = (
             flag("--force", help="also if a host would lose a route, or does not answer"),
             OUTPUT,
         ),
+        method="GrowPools",
     ),
     Command(
         "net encryption status",
@@ -231,6 +237,7 @@ CLUSTER: tuple[Command, ...] = (
         "Show the encryption state and key age of each host.",
         ("fairway net encryption status",),
         (OUTPUT,),
+        method="GetEncryption",
     ),
     Command(
         "net encryption set",

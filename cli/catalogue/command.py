@@ -33,6 +33,7 @@ class Command:
     examples: tuple[str, ...]
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
+    method: str = field(default="", kw_only=True)  # of the API, or a verb: it decides the answer of `auth can-i`
 
 
 class OneName(argparse.Action):

@@ -128,6 +128,7 @@ DATA_BACKUPS: tuple[Command, ...] = (
             ),
             option("--from", dest="target", metavar="TARGET", default="", help="backup target that has them"),
         ),
+        method="RemoveBackups",
     ),
     Command(
         "volume backup",
@@ -149,6 +150,7 @@ DATA_BACKUPS: tuple[Command, ...] = (
             DETACH,
             OUTPUT,
         ),
+        method="BackUpVolume",
     ),
     Command(
         "volume backups",
@@ -156,5 +158,6 @@ DATA_BACKUPS: tuple[Command, ...] = (
         "List the backups of a volume, also of one that was removed.",
         ("fairway volume backups shop/data", "fairway volume backups shop/data --from nas"),
         (_VOLUME, FROM, CLUSTER, QUIET, OUTPUT),
+        method="ListBackups",
     ),
 )

@@ -16,6 +16,7 @@ DOCTOR: tuple[Command, ...] = (
             flag("--all-hosts", help="ask every host; otherwise 200 at most"),
             OUTPUT,
         ),
+        method="Doctor",
     ),
     Command(
         "check",
@@ -42,6 +43,7 @@ DOCTOR: tuple[Command, ...] = (
             flag("--udp", help="trace UDP instead of TCP"),
             OUTPUT,
         ),
+        method="TracePath",
     ),
     Command(
         "metrics",
@@ -74,5 +76,6 @@ DOCTOR: tuple[Command, ...] = (
                 help="print the cluster's CA, alert rules for Prometheus, or a dashboard for Grafana",
             ),
         ),
+        method="ReadMetrics",
     ),
 )

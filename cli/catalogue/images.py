@@ -42,6 +42,7 @@ IMAGES: tuple[Command, ...] = (
             BUILDER,
             flag("-q", "--quiet", help="print only image names"),
         ),
+        method="LoadImage",
     ),
     Command(
         "image pull",
@@ -49,6 +50,7 @@ IMAGES: tuple[Command, ...] = (
         "Pull images into the cluster.",
         ("fairway image pull redis:7", "fairway image pull registry.example:5000/team/web@sha256:..."),
         (option("images", metavar="IMAGE", nargs="+"), OUTPUT),
+        method="PullImage",
     ),
     Command(
         "image outdated",
@@ -61,6 +63,7 @@ IMAGES: tuple[Command, ...] = (
             flag("--exit-code", help="exit with 5 if an image is outdated"),
             OUTPUT,
         ),
+        method="CheckImages",
     ),
     Command(
         "image load",
@@ -73,6 +76,7 @@ IMAGES: tuple[Command, ...] = (
             regions("loading:load", "load it into these regions"),
             OUTPUT,
         ),
+        method="LoadImage",
     ),
     Command(
         "image push",
@@ -88,6 +92,7 @@ IMAGES: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
+        method="LoadImage",
     ),
     Command(
         "image ls",
@@ -95,6 +100,7 @@ IMAGES: tuple[Command, ...] = (
         "List images.",
         ("fairway image ls",),
         (flag("-a", "--all", help="include project files, which are stored as images"), ALL_TENANTS, QUIET, WIDE),
+        method="ListApps",
     ),
     Command(
         "image inspect",
@@ -102,6 +108,7 @@ IMAGES: tuple[Command, ...] = (
         "Show the nodes, layers and configuration of an image, and the services that use it.",
         ("fairway image inspect redis:7", "fairway image inspect redis:7 -o json"),
         (_IMAGE, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "image tag",
@@ -109,6 +116,7 @@ IMAGES: tuple[Command, ...] = (
         "Add a name to an image.",
         ("fairway image tag web:1.4.2 web:stable",),
         (_IMAGE, option("name", metavar="NAME"), OUTPUT),
+        method="TagImage",
     ),
     Command(
         "image rm",
@@ -120,6 +128,7 @@ IMAGES: tuple[Command, ...] = (
             flag("-f", "--force", help="remove the image even if a service uses it"),
             OUTPUT,
         ),
+        method="RemoveImage",
     ),
     Command(
         "image prune",
@@ -134,6 +143,7 @@ IMAGES: tuple[Command, ...] = (
             accepted("-a", "--all", "-f", "--force"),
             OUTPUT,
         ),
+        method="RemoveImage",
     ),
     Command(
         "registry login",
@@ -196,6 +206,7 @@ IMAGES: tuple[Command, ...] = (
             flag("--no-allow-internal", help="undo --allow-internal"),
             OUTPUT,
         ),
+        method="admin",
     ),
     Command(
         "registry ls",
@@ -203,6 +214,7 @@ IMAGES: tuple[Command, ...] = (
         "List registries with settings or credentials.",
         ("fairway registry ls",),
         (ALL_TENANTS, QUIET, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "registry rm",

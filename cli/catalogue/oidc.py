@@ -42,6 +42,7 @@ OIDC: tuple[Command, ...] = (
             ADDRESS,
             OUTPUT,
         ),
+        method="GetCluster",
     ),
     Command(
         "auth logout",
@@ -49,6 +50,7 @@ OIDC: tuple[Command, ...] = (
         "Remove the context of a login, and revoke its refresh token at the provider.",
         ("fairway auth logout",),
         (OUTPUT,),
+        method="GetCluster",
     ),
     Command(
         "auth provider create",

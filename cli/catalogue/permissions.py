@@ -100,6 +100,7 @@ PERMISSIONS: tuple[Command, ...] = (
         "List permissions.",
         ("fairway allow ls", "fairway allow ls -o json"),
         (OUTPUT,),
+        method="GetCluster",
     ),
     Command(
         "allow rm",

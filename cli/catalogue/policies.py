@@ -24,6 +24,7 @@ POLICY: tuple[Command, ...] = (
         "List network policies, including those in Compose files.",
         ("fairway net policy ls", "fairway net policy ls -o wide"),
         (ALL_TENANTS, QUIET, WIDE),
+        method="ListApps",
     ),
     Command(
         "net policy show",
@@ -31,6 +32,7 @@ POLICY: tuple[Command, ...] = (
         "Show a network policy, the services it selects and the connections it denied.",
         ("fairway net policy show db", "fairway net policy show shop/db"),
         (_POLICY, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "net policy rm",
@@ -62,5 +64,6 @@ POLICY: tuple[Command, ...] = (
             flag("--ipv6", help="use IPv6"),
             OUTPUT,
         ),
+        method="ListApps",
     ),
 )

@@ -44,6 +44,7 @@ REGIONS: tuple[Command, ...] = (
         "List this region and its peers, and whether they answer.",
         ("fairway region ls", "fairway region ls -o json"),
         (QUIET, OUTPUT),
+        method="ListRegions",
     ),
     Command(
         "region show",
@@ -51,6 +52,7 @@ REGIONS: tuple[Command, ...] = (
         "Show what another region last said of itself, and what it may do here.",
         ("fairway region show us",),
         (_NAME, OUTPUT),
+        method="ListRegions",
     ),
     Command(
         "region update",

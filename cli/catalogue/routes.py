@@ -11,6 +11,7 @@ ROUTES: tuple[Command, ...] = (
         "List HTTP routes in the order in which they are tried, with their certificates.",
         ("fairway route ls",),
         (ALL_TENANTS, QUIET, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "route test",
@@ -23,6 +24,7 @@ ROUTES: tuple[Command, ...] = (
             option("--header", action="append", default=[], metavar="NAME:VALUE", help="header of the request"),
             OUTPUT,
         ),
+        method="ListApps",
     ),
     Command(
         "route logs",
@@ -35,6 +37,7 @@ ROUTES: tuple[Command, ...] = (
                 "-n", "--tail", type=int, default=100, metavar="N", help="number of lines, at most 1000 (default: 100)"
             ),
         ),
+        method="ListApps",
     ),
     Command(
         "route retry",
@@ -46,6 +49,7 @@ ROUTES: tuple[Command, ...] = (
             flag("--force", help="also before the time that the issuer has named"),
             OUTPUT,
         ),
+        method="admin",
     ),
     Command(
         "route ca",
@@ -53,6 +57,7 @@ ROUTES: tuple[Command, ...] = (
         "Print the certificates that clients must trust for routes with tls: cluster.",
         ("fairway route ca", "fairway route ca -o json"),
         (OUTPUT,),
+        method="GetCluster",
     ),
     Command(
         "route rotate-ca",
@@ -71,5 +76,6 @@ ROUTES: tuple[Command, ...] = (
             flag("--cancel", help="drop the prepared CA"),
             OUTPUT,
         ),
+        method="admin",
     ),
 )

@@ -18,6 +18,7 @@ SERVICES: tuple[Command, ...] = (
             QUIET,
             OUTPUT,
         ),
+        method="ListApps",
     ),
     Command(
         "service rm",
@@ -25,6 +26,7 @@ SERVICES: tuple[Command, ...] = (
         "Stop and remove services. Volumes are kept.",
         ("fairway service rm shop/web",),
         (option("services", metavar="SERVICE|APP/SERVICE", nargs="+"), accepted("-f", "--force", "-y"), OUTPUT),
+        method="RemoveService",
     ),
     Command(
         "service history",
@@ -32,6 +34,7 @@ SERVICES: tuple[Command, ...] = (
         "List the revisions of a service with their changes and results.",
         ("fairway service history shop/web",),
         (_SERVICE, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "service rollback",

@@ -16,6 +16,7 @@ STATE: tuple[Command, ...] = (
         "Show the leader, the voters with their progress, and how many may fail.",
         ("fairway raft status", "fairway raft status -o json"),
         (OUTPUT,),
+        method="RaftStatus",
     ),
     Command(
         "raft transfer",

@@ -18,6 +18,7 @@ STORED: tuple[Command, ...] = (
         "List volumes. For the space they use, run 'fairway df -v'.",
         ("fairway volume ls", "fairway volume ls shop"),
         (_APP, ALL_TENANTS, QUIET, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "volume inspect",
@@ -25,6 +26,7 @@ STORED: tuple[Command, ...] = (
         "Show the details of volumes.",
         ("fairway volume inspect shop/data", "fairway volume inspect shop/data -o json"),
         (option("names", metavar="VOLUME|APP/VOLUME", nargs="+"), OUTPUT),
+        method="ListApps",
     ),
     Command(
         "network ls",
@@ -32,6 +34,7 @@ STORED: tuple[Command, ...] = (
         "List networks.",
         ("fairway network ls", "fairway network ls shop"),
         (_APP, ALL_TENANTS, QUIET, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "network inspect",
@@ -39,6 +42,7 @@ STORED: tuple[Command, ...] = (
         "Show the details of networks.",
         ("fairway network inspect shop/default",),
         (option("names", metavar="NETWORK|APP/NETWORK", nargs="+"), OUTPUT),
+        method="ListApps",
     ),
     Command(
         "volume create",
@@ -174,6 +178,7 @@ STORED: tuple[Command, ...] = (
         "Explain where a volume is, what it waits for, and which nodes could take it over.",
         ("fairway volume why shop/data",),
         (_VOLUME, OUTPUT),
+        method="ListApps",
     ),
     Command(
         "volume pools",
@@ -181,6 +186,7 @@ STORED: tuple[Command, ...] = (
         "List the disk pools of all nodes.",
         ("fairway volume pools",),
         (OUTPUT,),
+        method="GetCluster",
     ),
     Command(
         "network create",

@@ -14,6 +14,7 @@ HANDS: tuple[Command, ...] = (
         "Restart apps, services or tasks. Services restart step by step, as in an update.",
         ("fairway restart shop/web", "fairway restart web.2", "fairway restart shop"),
         (option("targets", metavar="SERVICE|TASK|APP", nargs="*"), DETACH, TIMEOUT, OUTPUT),
+        method="RestartTasks",
     ),
     Command(
         "stop",
@@ -31,6 +32,7 @@ HANDS: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
+        method="StopTask",
     ),
     Command(
         "signal",
@@ -42,6 +44,7 @@ HANDS: tuple[Command, ...] = (
             option("targets", metavar="TASK|SERVICE", nargs="+"),
             OUTPUT,
         ),
+        method="SignalTasks",
     ),
     Command(
         "attach",
@@ -59,6 +62,7 @@ HANDS: tuple[Command, ...] = (
             ),
             option("target", metavar="TASK|SERVICE", help="task, or a service for its first running task"),
         ),
+        method="Exec",
     ),
     Command(
         "debug",
@@ -91,6 +95,7 @@ HANDS: tuple[Command, ...] = (
                 help="command and arguments (default: the command of the image)",
             ),
         ),
+        method="Exec",
     ),
     Command(
         "cp",
@@ -115,6 +120,7 @@ HANDS: tuple[Command, ...] = (
                 help="TASK:PATH, a local path, or - for a tar archive on standard output",
             ),
         ),
+        method="CopyTo",
     ),
     Command(
         "port-forward",
@@ -135,6 +141,7 @@ HANDS: tuple[Command, ...] = (
                 help="REMOTE alone uses the same local port, :REMOTE a free one",
             ),
         ),
+        method="Forward",
     ),
     Command(
         "stats",
@@ -164,6 +171,7 @@ HANDS: tuple[Command, ...] = (
             ALL_TENANTS,
             OUTPUT,
         ),
+        method="ReadUsage",
     ),
     Command(
         "top",
@@ -171,6 +179,7 @@ HANDS: tuple[Command, ...] = (
         "List the processes of a task. For a service, of its first running task.",
         ("fairway top shop/web.2", "fairway top web -o wide"),
         (option("target", metavar="TASK|SERVICE", nargs="?", default=""), WIDE),
+        method="ListProcesses",
     ),
     Command(
         "inspect",
@@ -192,5 +201,6 @@ HANDS: tuple[Command, ...] = (
             option("names", metavar="NAME", nargs="*", help="name, APP/NAME or ID"),
             OUTPUT,
         ),
+        method="ListApps",
     ),
 )

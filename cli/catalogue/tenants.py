@@ -39,13 +39,21 @@ TENANTS: tuple[Command, ...] = (
         ),
         form=_FORM,
     ),
-    Command("tenant ls", f"{_RUN}ls", "List the tenants that you can see.", ("fairway tenant ls",), (QUIET, OUTPUT)),
+    Command(
+        "tenant ls",
+        f"{_RUN}ls",
+        "List the tenants that you can see.",
+        ("fairway tenant ls",),
+        (QUIET, OUTPUT),
+        method="GetCluster",
+    ),
     Command(
         "tenant show",
         f"{_RUN}show",
         "Show the grants of a tenant and its usage against its quota.",
         ("fairway tenant show", "fairway tenant show shop -o json"),
         (option("name", metavar="TENANT", nargs="?", default="", help="default: the tenant you work in"), OUTPUT),
+        method="GetCluster",
     ),
     Command(
         "tenant rm",

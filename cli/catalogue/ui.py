@@ -19,6 +19,7 @@ UI: tuple[Command, ...] = (
                 help="listen on this port of 127.0.0.1 (default 7480, or any free one)",
             ),
         ),
+        method="GetCluster",
     ),
     Command(
         "ui enable",
@@ -41,6 +42,7 @@ UI: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
+        method="admin",
     ),
     Command(
         "ui disable",
@@ -48,6 +50,7 @@ UI: tuple[Command, ...] = (
         "Remove the web page's route, and end all its sessions.",
         ("fairway ui disable",),
         (OUTPUT,),
+        method="admin",
     ),
     Command(
         "ui status",

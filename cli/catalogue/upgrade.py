@@ -25,4 +25,5 @@ UPGRADE = Command(
         OUTPUT,
     ),
     form="spec.maintenance.runs:UPGRADE",
+    method="admin",
 )

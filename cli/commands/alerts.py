@@ -6,9 +6,10 @@ import argparse
 from collections.abc import Sequence
 
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import lifetime_ms
 from cli.printing import output, words
+from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from proto.alerts_pb2 import (
     Alert,
@@ -53,7 +54,7 @@ def silence(options: argparse.Namespace) -> int:
         raise CommandFailed(asked, "the name is empty", EXIT_USAGE)
     if options.all == bool(options.target or options.alert):
         raise CommandFailed(asked, "name a target or --alert, or else use --all", EXIT_USAGE)
-    duration_ms = lifetime_ms("--for", options.duration)
+    duration_ms = option_duration_ms("--for", options.duration, needs_unit=True)
     request = CreateSilenceRequest(
         target=options.target, alert=options.alert, duration_ms=duration_ms, comment=options.comment
     )
@@ -141,7 +142,7 @@ def _details(alert: Alert) -> str:
         ("Task", alert.task and f"{alert.task} ({alert.task_id})"),
         ("Log", f"\n{'':<10}".join(alert.log_lines)),
     )
-    return "\n".join(f"{label + ':':<10}{harmless(text)}" for label, text in rows if text)
+    return details_text(((label, harmless(text)) for label, text in rows if text), 10)
 
 
 def _matched(silence: Silence) -> str:

@@ -8,8 +8,8 @@ import sys
 import time
 
 from cli.connection import connect
+from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import lifetime_ms, since_unix_ms
 from cli.printing import output, words
 from cli.progress.streams import follow
 from proto import audit_pb2
@@ -43,7 +43,8 @@ def audit(options: argparse.Namespace) -> int:
 
 def retention(options: argparse.Namespace) -> int:
     wanted = audit_pb2.AuditRetention(
-        age_ms_max=lifetime_ms("--age", options.age) if options.age else 0, bytes_max=_size_bytes(options.size)
+        age_ms_max=option_duration_ms("--age", options.age, needs_unit=True) if options.age else 0,
+        bytes_max=_size_bytes(options.size),
     )
     asked = "set the retention of the audit log"
     if problem := retention_problem(wanted):

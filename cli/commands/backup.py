@@ -16,6 +16,7 @@ from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import output, words
+from cli.printing.output import details_text
 from cli.system import open_flags
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
@@ -284,7 +285,7 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
         ("Revision", str(header.revision)),
         ("Holds", held),
     )
-    print("\n".join(f"{label + ':':<10}{text}" for label, text in rows))
+    print(details_text(rows, 10))
 
 
 def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, begin: str) -> int:

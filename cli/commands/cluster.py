@@ -16,6 +16,7 @@ from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import output, words
+from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from cli.printing.regions import print_peers
 from cli.regions import peers_if_known
@@ -255,7 +256,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
         rows.append(("Waiting", f"for {_names(awaited)}, not back since the whole cluster stopped; tasks there wait"))
     if reply.cluster.rebalancing.after_return:
         rows.append(("Balance", "uneven since a host came back late; tasks move soon (now: fairway rebalance)"))
-    print("\n".join(f"{label + ':':<12}{text}" for label, text in rows))
+    print(details_text(rows, 12))
 
 
 def _names(names: list[str]) -> str:

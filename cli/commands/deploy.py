@@ -13,8 +13,8 @@ from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect, require_levels
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed

@@ -9,9 +9,10 @@ import time
 from collections.abc import Callable
 
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import output, words
+from cli.printing.output import print_details
 from proto import control_pb2, objects_pb2
 from proto.rules.paths import inner_pool_clash
 
@@ -118,7 +119,8 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
             else "",
         ),
     ]
-    print("\n".join(f"{label + ':':<9}{text}" for label, text in rows if text) + "\n")
+    print_details(rows, 9)
+    print()
     output.print_table(
         ["NODE", "STATE", "KEYS OF EPOCH", "FOLLOWS", "PROBLEM"],
         [

@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterator
 
 from cli.connection import connect
+from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import since_unix_ms
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from cli.progress.streams import follow

@@ -13,10 +13,11 @@ from typing import Any, BinaryIO
 
 from cli import image_archives, pulling
 from cli.connection import CALL_SECONDS_MAX, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms
 from cli.own_host import ask_or_own
 from cli.printing import output, words
+from cli.printing.output import print_details
 from proto import control_pb2, objects_pb2
 
 CHUNK_BYTES = 512 << 10
@@ -130,9 +131,7 @@ def inspect(options: argparse.Namespace) -> int:
         plain.update(manifest=manifest, config=config)
         output.print_json(plain)
         return EXIT_OK
-    for heading, text in _facts(reply, config):
-        if text:
-            print(f"{heading + ':':<13}{text}")
+    print_details(_facts(reply, config), 13)
     layers = manifest.get("layers") or []
     if layers:
         print()

@@ -12,6 +12,7 @@ from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
 from cli.commands.tasks.exec import given_environment
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -21,7 +22,6 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
-from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.live import LOOK_AGAIN_S, Live

@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.moments import option_duration_ms
 from cli.printing import devices as device_lines
 from cli.printing import output, words
+from cli.printing.output import print_details
 from cli.progress.live import Live
 from cli.progress.stages import drain_progress
 from cli.progress.tasks import WaitedTooLong, watch_tasks
@@ -156,7 +157,7 @@ def show(options: argparse.Namespace) -> int:
             for each in node.conditions
         ),
     ]
-    print("\n".join(f"{label + ':':<13}{text}" for label, text in rows if text))
+    print_details(rows, 13)
     if description.devices:
         request = control_pb2.ListTasksRequest(node=node.meta.id, all=True)
         tasks = cluster.read(f"show node {options.node}").ListTasks(request).tasks

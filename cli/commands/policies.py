@@ -13,6 +13,7 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
+from cli.printing.output import details_text
 from cli.transport.call_errors import refused_key
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
@@ -147,7 +148,7 @@ def _show(view: control_pb2.PolicyView) -> None:
         ("Mode", "dry run: counts and tells what it would deny" if policy.dry_run else "enforced"),
         ("Counted", f"{words.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
     ]
-    print("\n".join(f"{label + ':':<9}{text}" for label, text in rows))
+    print(details_text(rows, 9))
     for direction, word in (("ingress", "from"), ("egress", "to")):
         if not policy.HasField(direction):  # type: ignore[arg-type]
             continue

@@ -7,8 +7,8 @@ import sys
 import time
 
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2
 

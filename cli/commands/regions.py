@@ -10,9 +10,10 @@ from typing import Any
 from cli.commands.auth.grants import grants_text
 from cli.connection import Cluster, connect
 from cli.credentials.exchange import api_place, parse_address
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import lifetime_ms
 from cli.printing import output, words
+from cli.printing.output import details_text
 from cli.regions import list_regions, region_names
 from proto import regions_api_pb2 as api
 from proto.accounts_pb2 import Grant, Role
@@ -25,7 +26,7 @@ _JOIN = "join the region"
 def invite(options: argparse.Namespace) -> int:
     asked, request = "invite a region", api.InviteRegionRequest(terms=_terms(options))
     if options.valid is not None:
-        request.valid_ms = lifetime_ms("--valid", options.valid)
+        request.valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
     reply = _admin(options, asked).ask(asked).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
@@ -81,7 +82,7 @@ def show(options: argparse.Namespace) -> int:
         "Gateways": ", ".join(region.report.gateway_addresses),
         "Ingress": ", ".join(region.report.ingress_addresses),
     }
-    text = "\n".join(f"{name + ':':<13}{value}" for name, value in facts.items() if value not in ("", "-"))
+    text = details_text((row for row in facts.items() if row[1] not in ("", "-")), 13)
     return output.print_result(options, _plain(region, reply), text)
 
 

@@ -11,6 +11,7 @@ from cli.commands.stored import list_nodes
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -20,7 +21,6 @@ from cli.failure import (
     EXIT_USAGE,
     CommandFailed,
 )
-from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.printing import output, words
 from cli.printing.hints import with_tenant

@@ -9,8 +9,8 @@ import time
 from collections.abc import Sequence
 
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.progress.live import Live

@@ -7,8 +7,8 @@ import sys
 import time
 
 from cli.connection import connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.progress.live import Live

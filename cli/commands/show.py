@@ -13,6 +13,7 @@ from cli.printing import containers as container_words
 from cli.printing import jobs as job_lines
 from cli.printing import output, words
 from cli.printing.devices import asked_words
+from cli.printing.output import print_details
 from cli.printing.scaling import scaling_row
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.targets import one_service
@@ -29,7 +30,7 @@ def show(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json({**output.plain(view), "tasks": [output.plain(task) for task in tasks]})
         return EXIT_OK
-    print("\n".join(f"{label + ':':<14}{text}" for label, text in describe(view) if text))
+    print_details(describe(view), 14)
     if tasks:
         print()
         print_tasks(tasks, reply.nodes, wide=False)

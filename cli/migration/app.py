@@ -6,6 +6,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
+from cli.printing.words import exact_duration
+
 Part = dict[str, Any]
 
 
@@ -69,11 +71,7 @@ def escaped(text: str) -> str:
 def duration(nanoseconds: int | None) -> str:
     """ "1m30s"; empty for 0."""
     milliseconds = (nanoseconds or 0) // 1_000_000
-    found = ""
-    for unit, length in (("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)):
-        count, milliseconds = divmod(milliseconds, length)
-        found += f"{count}{unit}" if count else ""
-    return found
+    return exact_duration(milliseconds, "hms") if milliseconds else ""
 
 
 def size(count: int | None) -> str | int | None:

@@ -62,6 +62,16 @@ def print_items(items: Iterable[Message]) -> None:
     print_json([plain(item) for item in items])
 
 
+def details_text(rows: Iterable[tuple[str, object]], width: int) -> str:
+    """Formats the details of one object, with a line for each label and its value. The values begin at column `width`."""
+    return "\n".join(f"{label + ':':<{width}}{value}" for label, value in rows)
+
+
+def print_details(rows: Iterable[tuple[str, object]], width: int) -> None:
+    """Prints the rows that have a value."""
+    print(details_text((row for row in rows if row[1]), width))
+
+
 def print_list(
     options: argparse.Namespace,
     items: Sequence[M],

@@ -26,10 +26,10 @@ def duration(milliseconds: int) -> str:
     return "0s"
 
 
-def exact_duration(milliseconds: int) -> str:
-    """A limit that the user has set: "1m40s", "500ms"."""
+def exact_duration(milliseconds: int, units: str = "ydhms") -> str:
+    """Formats a limit that the user has set, such as "1m40s" or "500ms"."""
     parts = []
-    for unit, length_ms in (*((unit, length * 1000) for unit, length in _UNITS_S), ("ms", 1)):
+    for unit, length_ms in (*((unit, length * 1000) for unit, length in _UNITS_S if unit in units), ("ms", 1)):
         count, milliseconds = divmod(milliseconds, length_ms)
         parts.append(f"{count}{unit}" if count else "")
     return "".join(parts) or "0s"

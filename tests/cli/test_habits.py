@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli import arguments, foreign_words, typing_slips
+from cli import arguments, foreign_words, suggestions
 from cli.catalogue import families as catalogue
 from cli.failure import EXIT_OTHER_PROJECT
 from proto import control_pb2, host_pb2, objects_pb2
@@ -197,7 +197,7 @@ def test_no_dangerous_command_is_proposed_for_a_word_that_is_like_it(fairway: Fa
         assert "did you mean" not in fairway(*typed.split()).err, typed
     words = {word for command in catalogue.COMMANDS for word in command.path.split()}
     for typed in (*words, "remove", "uncordon", "undeploy", "deactivate", "unpause", "stack"):
-        assert not typing_slips.DANGEROUS & set(typing_slips.meant(typed, words))
+        assert not suggestions.DANGEROUS & set(suggestions.meant(typed, words))
 
 
 @pytest.mark.parametrize("phrase", [*foreign_words.SAME, *foreign_words.HINTS, *foreign_words.REWRITTEN])

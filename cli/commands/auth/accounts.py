@@ -9,9 +9,10 @@ from typing import Any
 from cli.commands.auth.grants import account_name, grant_of, grants_table, grants_text
 from cli.connection import connect
 from cli.credentials.exchange import parse_address
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK
-from cli.moments import lifetime_ms
 from cli.printing import output, words
+from cli.printing.output import details_text
 from proto import accounts_api_pb2 as api
 from proto.accounts_pb2 import Account, Grant
 from proto.rules.account_states import State, ends_unix_ms, state_of
@@ -24,7 +25,7 @@ def invite(options: argparse.Namespace) -> int:
         kind=Account.KIND_USER, valid_ms=_lifetime_or_never_ms("--expires", options.expires)
     )
     if options.valid is not None:
-        request.invitation_valid_ms = lifetime_ms("--valid", options.valid)
+        request.invitation_valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
     reply = _create(options, f"invite {options.name}", request)
     until = _minute(ends_unix_ms(reply.account))
     note = (
@@ -46,7 +47,7 @@ def create_token(options: argparse.Namespace) -> int:
 
 
 def _lifetime_or_never_ms(name: str, text: str) -> int:
-    return 0 if text.lower() == "never" else lifetime_ms(name, text)
+    return 0 if text.lower() == "never" else option_duration_ms(name, text, needs_unit=True)
 
 
 def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountRequest) -> api.CreateAccountReply:
@@ -106,7 +107,7 @@ def show(options: argparse.Namespace) -> int:
         "Expires": _minute(account.expires_unix_ms),
         "Revoked": _minute(account.revoked_unix_ms, ""),
     }
-    text = "".join(f"{name + ':':<11}{value}\n" for name, value in facts.items() if value)
+    text = details_text((row for row in facts.items() if row[1]), 11) + "\n"
     return output.print_result(options, _plain(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
 
 

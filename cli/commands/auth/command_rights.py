@@ -6,65 +6,26 @@ from collections.abc import Sequence
 
 from cli.catalogue.families import COMMANDS
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.typing_slips import meant
+from cli.suggestions import meant
 from proto.rules.roles import SHARED_KINDS, Verb
 
-# Method -> commands. A family stands for those of its commands that have no entry of their own.
+# The methods of families, and of commands that are generated. A family stands for its commands without a `method`.
 _COMMANDS_OF = {
-    "ListApps": "ls, ps, why, show, inspect, events, service ls, service history, volume ls, volume inspect,"
-    "volume why, network ls, network inspect, image ls, image inspect, registry ls, secret ls, secret inspect,"
-    "config ls, config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs,"
-    "webhook ls, webhook inspect, fault ls, fault inspect",
-    "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
-    "ui, issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
-    "ListRegions": "region ls, region show",
-    "Logs": "logs",
-    "ListAlerts": "alert ls, alert show, alert silences",
-    "CreateSilence": "alert silence, alert unsilence",
-    "ReadUsage": "stats",
-    "ListProcesses": "top",
-    "TracePath": "net trace",
-    "Doctor": "doctor",
-    "ReadMetrics": "metrics",
-    "ReadSpace": "df, maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect,"
-    "net address ls, net address inspect",
-    "RaftStatus": "raft status",
-    "GetEncryption": "net encryption status",
-    "GrowPools": "net grow",
-    "PlanApp": "plan",
-    "DeployApp": "deploy",
-    "RemoveApp": "rm, down",
-    "RemoveService": "service rm",
-    "ScaleService": "scale",
-    "RestartTasks": "restart",
+    "ListApps": "secret ls, secret inspect, config ls, config inspect, webhook ls, webhook inspect, fault "
+    "ls, fault inspect",
+    "GetCluster": "issuer ls, issuer inspect",
+    "ReadSpace": "maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect, net "
+    "address ls, net address inspect",
     "SteerRollout": "rollback, service",
-    "TriggerJob": "trigger",
-    "StopTask": "stop",
-    "SignalTasks": "signal",
-    "LoadImage": "build, image load, image push",
-    "PullImage": "image pull",
-    "CheckImages": "image outdated",
-    "TagImage": "image tag",
-    "Exec": "exec, attach, debug",
-    "RunOnce": "run",
-    "CopyTo": "cp",
-    "Forward": "port-forward",
-    "RemoveImage": "image rm, image prune",
     "UpdateRegistry": "registry",
-    "CreateFile": "secret, config",
+    "CreateFile": "secret",
     "ChangeVolume": "volume",
-    "BackUpVolume": "volume backup",
-    "ListBackups": "volume backups",
-    "RemoveBackups": "backup rm",
     "CreatePart": "network",
     "ApplyPolicies": "net policy",
     "CreateObject": "webhook, fault",
-    "TestWebhooks": "alert test",
     "RunChaos": "chaos",
-    "ListAudit": "audit",
-    Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
-    "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable,"
-    "net address, region, route retry",
+    "admin": "node, token, quota, allow, tenant, net encryption, maintenance, raft, backup, signer, "
+    "issuer, auth, net address, region",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {
@@ -77,6 +38,7 @@ _OF_TENANTS = {
 _WITH_KIND = ("secret", "config", "volume", "network")
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
+    **{command.path: command.method for command in COMMANDS if command.method},
     **{verb.value: verb.value for verb in Verb},
 }
 

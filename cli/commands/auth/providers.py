@@ -10,9 +10,10 @@ from typing import Any
 from cli.commands.auth.grants import grant_of, grants_text
 from cli.connection import connect
 from cli.credentials import exchange
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import lifetime_ms
 from cli.printing import output, words
+from cli.printing.output import details_text
 from proto import oidc_api_pb2 as api
 from proto.formats import tickets
 from proto.oidc_pb2 import OidcProvider, OidcRule
@@ -56,7 +57,9 @@ def _settings(options: argparse.Namespace) -> dict[str, Any]:
         "scopes": " ".join(options.scope).replace(",", " ").split() if options.scope else None,
         "groups_claim": options.groups_claim,
         "name_claim": options.name_claim,
-        "valid_ms": None if options.valid is None else min(lifetime_ms("--valid", options.valid), 1 << 31),
+        "valid_ms": None
+        if options.valid is None
+        else min(option_duration_ms("--valid", options.valid, needs_unit=True), 1 << 31),
     }
     return {name: value for name, value in given.items() if value is not None}
 
@@ -114,7 +117,7 @@ def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
         "Name claim": provider.name_claim,
         "Valid for": duration_text(provider.valid_ms),
     }
-    lines = [f"{name + ':':<15}{value}" for name, value in facts.items() if value]
+    lines = [details_text((row for row in facts.items() if row[1]), 15)]
     if view.rules:
         lines += ["", *output.table(_RULE_HEADINGS, map(_rule_row, view.rules))]
     else:

@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from cli import contexts
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest

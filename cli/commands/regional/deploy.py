@@ -20,6 +20,7 @@ from cli.compose.finding import STANDARD_INPUT
 from cli.compose.loading import FILE_BYTES_MAX
 from cli.compose.project import Project
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -32,7 +33,6 @@ from cli.failure import (
     EXIT_USAGE,
     CommandFailed,
 )
-from cli.moments import option_duration_ms
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output
 from cli.progress.live import Live

@@ -9,8 +9,8 @@ import time
 
 from cli.commands.tasks.exec import Session
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms
 from cli.printing import words
 from cli.progress.stages import ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks

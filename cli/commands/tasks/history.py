@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from cli.connection import connect
+from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import since_unix_ms
 from cli.printing import output, sparklines, words
 from proto import history_pb2 as history
 from proto.rules.history import UNITS

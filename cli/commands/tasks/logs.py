@@ -11,8 +11,8 @@ import zlib
 from collections.abc import Iterator
 
 from cli.connection import Cluster, connect
+from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import since_unix_ms
 from cli.printing import output, words
 from cli.progress.streams import follow
 from cli.targets import or_app_here

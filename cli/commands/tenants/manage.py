@@ -11,6 +11,7 @@ from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from cli.printing.output import details_text
 from proto import tenants_api_pb2 as api
 from proto.objects_pb2 import Tenant
 from proto.rules.levels import RECOVERY_LEVEL
@@ -130,7 +131,7 @@ def show(options: argparse.Namespace) -> int:
         return EXIT_OK
     rows = list(_rows(view))
     width = max(len(label) for label, _ in rows) + 2
-    print("\n".join(f"{label + ':':<{width}}{text}" for label, text in rows), end="\n\n")
+    print(details_text(rows, width), end="\n\n")
     print_usage(view.tenant.quota, view.used)
     return EXIT_OK
 

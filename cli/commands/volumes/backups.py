@@ -10,9 +10,9 @@ import time
 import grpc
 
 from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.moments import option_duration_ms, since_unix_ms
 from cli.printing import output, words
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL

@@ -12,9 +12,9 @@ from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
 from cli.connection import Cluster, connect, level_of
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.moments import option_duration_ms
 from cli.printing import output
 from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL

@@ -13,8 +13,8 @@ from unittest import mock
 import pytest
 
 from cli import contexts
+from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import CommandFailed
-from cli.moments import lifetime_ms, since_unix_ms
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import tickets
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, with_token
@@ -128,8 +128,9 @@ def test_a_ticket_is_found_in_what_people_paste(pasted: Callable[[str], str]) ->
 
 def test_lifetimes_need_a_unit_and_take_the_usual_ones() -> None:
     spellings = {"90d": 90, "90D": 90, "90 days": 90, "2160h": 90, "2w": 14, "1y": 365}
-    assert {text: lifetime_ms("--valid", text) // DAY_MS for text in spellings} == spellings
+    assert {text: option_duration_ms("--valid", text, needs_unit=True) // DAY_MS for text in spellings} == spellings
+    assert {text: option_duration_ms("--valid", text) // DAY_MS for text in spellings} == spellings
     assert since_unix_ms("2 days ago", 9 * DAY_MS) == 7 * DAY_MS
     for text in ("90", "3M", "2y"):
         with pytest.raises(CommandFailed, match="90d"):
-            lifetime_ms("--valid", text)
+            option_duration_ms("--valid", text, needs_unit=True)

@@ -12,25 +12,15 @@ _DAYS = {"d": 1, "w": 7, "y": 365}
 _UNIX_SECONDS_DIGITS = 10  # from 2001 to 2286
 
 
-def option_duration_ms(name: str, text: str, low_ms: int = 1) -> int:
-    """ "10m" -> 600000, and a bare number is seconds."""
+def option_duration_ms(name: str, text: str, low_ms: int = 1, *, needs_unit: bool = False) -> int:
+    """Parses a duration such as "10m" or "2 weeks". A bare number is seconds, except for the lifetimes of credentials
+    and records (`needs_unit`), where it could as well be days."""
     try:
-        found = duration_ms(f"{text}s" if text.isdecimal() else text)
+        found = duration_ms(f"{text}s" if text.isdecimal() and not needs_unit else _in_days(text))
     except ValueError as error:
-        raise CommandFailed(name, str(error), EXIT_USAGE) from error
+        lifetime = f'{text!r} is not a duration of up to a year; write it like "12h", "90d" or "2w"'
+        raise CommandFailed(name, lifetime if needs_unit else str(error), EXIT_USAGE) from error
     if found < low_ms:
-        raise CommandFailed(name, f"{text!r} is too short", EXIT_USAGE)
-    return found
-
-
-def lifetime_ms(name: str, text: str) -> int:
-    """For credentials and records, where a bare number could be days as well as seconds."""
-    try:
-        found = duration_ms(_in_days(text))
-    except ValueError:
-        message = f'{text!r} is not a duration of up to a year; write it like "12h", "90d" or "2w"'
-        raise CommandFailed(name, message, EXIT_USAGE) from None
-    if not found:
         raise CommandFailed(name, f"{text!r} is too short", EXIT_USAGE)
     return found
 
