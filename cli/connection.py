@@ -148,9 +148,9 @@ class Cluster:
             own._reload()
             yield own
 
-    def open(self, asked: str) -> None:
+    def open(self, operation: str) -> None:
         """Connects now, which also brings a stored context up to date."""
-        self._connect(asked)
+        self._connect(operation)
 
     def channel(self) -> grpc.Channel:
         """For a caller that makes its own calls, and names tenant and region in them. Raises CommandFailed."""
@@ -184,31 +184,33 @@ class Cluster:
         except ValueError:  # another thread has closed the channel
             return None
 
-    def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
+    def ask(self, operation: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
 
         def check_level(method: str) -> None:
             if (rule := METHODS["fairway.v1.Control"][method]).level:  # an older daemon would not know the method
-                require_levels(self, asked, [(rule.level, rule.feature)])
+                require_levels(self, operation, [(rule.level, rule.feature)])
 
-        methods = _Methods(partial(self._ask, asked, repeatable), self.call_seconds_max, check_level)
+        methods = _Methods(partial(self._ask, operation, repeatable), self.call_seconds_max, check_level)
         return cast("control_pb2_grpc.ControlStub", methods)
 
-    def read(self, asked: str) -> control_pb2_grpc.ControlStub:
+    def read(self, operation: str) -> control_pb2_grpc.ControlStub:
         """The same for methods that change nothing, and so are repeatable."""
-        return self.ask(asked, repeatable=True)
+        return self.ask(operation, repeatable=True)
 
-    def ask_local(self, asked: str) -> control_pb2_grpc.LocalStub:
+    def ask_local(self, operation: str) -> control_pb2_grpc.LocalStub:
         """The same for `local`."""
-        return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, asked)))
+        return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, operation)))
 
-    def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
-        """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other
+    def call(
+        self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False
+    ) -> T:
+        """One call of Control. `operation` begins the message of a failure. With `repeatable`, the other
         addresses are tried where one is unavailable: only for what changes nothing the second time."""
         until_s, told = time.monotonic() + RATE_LIMITED_SECONDS_MAX, not sys.stderr.isatty()
         while True:
             try:
-                return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
+                return self._attempt(operation, lambda channel: invoke(self._control(channel)), repeatable)
             except CommandFailed as failure:  # the daemon pauses before this refusal
                 if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > until_s:
                     raise
@@ -216,25 +218,25 @@ class Cluster:
                 told = True
                 print(f"The cluster is busy; trying again for up to {RATE_LIMITED_SECONDS_MAX:g} s.", file=sys.stderr)
 
-    def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
+    def local(self, operation: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""
         if self.region:
-            raise CommandFailed(asked, f"this needs a host of region {self.region}; run it there")
-        return self._attempt(asked, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
+            raise CommandFailed(operation, f"this needs a host of region {self.region}; run it there")
+        return self._attempt(operation, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
 
     def stream(
-        self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]]
+        self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]]
     ) -> Generator[T, None, None]:
         """The replies of a streaming call; the call is cancelled when the iterator is closed."""
         replies: Iterator[T] | None = None
         self._leave_failed_voter()
         self._open_streams += 1
         try:
-            replies = invoke(self._control(self._connect(asked)))
+            replies = invoke(self._control(self._connect(operation)))
             for reply in replies:
                 yield without_colours(reply) if self._for_people else reply
         except grpc.RpcError as error:
-            raise self._explain(asked, error) from error
+            raise self._explain(operation, error) from error
         finally:
             self._open_streams -= 1
             if isinstance(replies, grpc.RpcContext):
@@ -270,27 +272,27 @@ class Cluster:
                 setattr(stub, name, partial(method, metadata=metadata))
         return stub
 
-    def _ask(self, asked: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
+    def _ask(self, operation: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
         try:
-            return self.call(asked, invoke, repeatable=repeatable)
+            return self.call(operation, invoke, repeatable=repeatable)
         except CommandFailed as failure:
             if refusal_code(failure.__cause__) != CA_REPLACED:
                 raise
         self.reconnect()  # the call was refused before it began, and a stored context is renewed as it connects
         if self.target.refresh is not None and self.target.recover is not None:
             self.target = self.target.recover(self.target)
-        return self.call(asked, invoke, repeatable=repeatable)
+        return self.call(operation, invoke, repeatable=repeatable)
 
-    def _attempt(self, asked: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
+    def _attempt(self, operation: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
         attempts = max(len(self.target.places), 1) if repeatable else 1
         if not repeatable:
             self._leave_failed_voter()
         for attempt in range(attempts):
             try:
-                reply = invoke(self._connect(asked))
+                reply = invoke(self._connect(operation))
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
-                failure = self._explain(asked, error)
+                failure = self._explain(operation, error)
                 is_here = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
                 if not is_here or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
@@ -309,13 +311,13 @@ class Cluster:
         if not usable:
             self.reconnect()
 
-    def _explain(self, asked: str, error: grpc.RpcError) -> CommandFailed:
-        failure, tunnel = explain(asked, error), self._tunnel
+    def _explain(self, operation: str, error: grpc.RpcError) -> CommandFailed:
+        failure, tunnel = explain(operation, error), self._tunnel
         if failure.exit_code == EXIT_UNREACHABLE and not refusal_code(error) and tunnel and not tunnel.is_open:
-            return CommandFailed(asked, tunnel.why_closed(), EXIT_UNREACHABLE)
+            return CommandFailed(operation, tunnel.why_closed(), EXIT_UNREACHABLE)
         return failure
 
-    def _connect(self, asked: str) -> grpc.Channel:
+    def _connect(self, operation: str) -> grpc.Channel:
         with self._connecting:
             if self._tunnel is not None and not self._tunnel.is_open:
                 self.close()
@@ -325,11 +327,11 @@ class Cluster:
                 fresh = [each for each in self.target.places if each not in self._given_up]
                 places = fresh + [each for each in self._given_up if each in self.target.places]
                 open_any = self._open_ssh if self.target.is_ssh else self._open_best
-                self._place, self._channel = open_any(asked, places)
+                self._place, self._channel = open_any(operation, places)
                 self._checked_s = time.monotonic()
             return self._channel
 
-    def _open_ssh(self, asked: str, urls: Sequence[str]) -> tuple[str, grpc.Channel]:
+    def _open_ssh(self, operation: str, urls: Sequence[str]) -> tuple[str, grpc.Channel]:
         reasons = []
         for url in urls:
             try:
@@ -340,9 +342,9 @@ class Cluster:
                 return url, _open(self.target, self._tunnel.socket_path)
             except ssh.SshFailed as failure:
                 reasons.append(str(failure))
-        raise CommandFailed(asked, "; ".join(reasons), EXIT_UNREACHABLE)
+        raise CommandFailed(operation, "; ".join(reasons), EXIT_UNREACHABLE)
 
-    def _open_best(self, asked: str, places: Sequence[str], renews: bool = True) -> tuple[str, grpc.Channel]:
+    def _open_best(self, operation: str, places: Sequence[str], renews: bool = True) -> tuple[str, grpc.Channel]:
         """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
         removed. Failing that, any daemon: the call itself then says what is wrong."""
         target, reasons, refused_by_tls = self.target, {}, False
@@ -362,7 +364,7 @@ class Cluster:
                     with contextlib.closing(channel):
                         pem = ca_rotation.renewed(target.folder, target.context, target.pem, channel)
                     self.target = replace(target, pem=pem)
-                    return self._open_best(asked, places, False)
+                    return self._open_best(operation, places, False)
                 if reply.has_leader:
                     return place, channel
                 without_leader.append((place, address))
@@ -370,7 +372,7 @@ class Cluster:
                 if renews and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
                     channel.close()
                     self.target = target.recover(target)
-                    return self._open_best(asked, places, False)
+                    return self._open_best(operation, places, False)
                 if is_final(refusal):
                     return place, channel
                 by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and is_refused_by_tls(refusal)
@@ -382,12 +384,12 @@ class Cluster:
         if refused_by_tls and renews and target.recover is not None:
             self.target = target.recover(target)
             if self.target.pem != target.pem:
-                return self._open_best(asked, places, False)
+                return self._open_best(operation, places, False)
         self._has_alternatives = False
         for place, address in without_leader + failing:
             return place, _open(target, address)
         message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
-        raise CommandFailed(asked, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
+        raise CommandFailed(operation, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
 
 
 def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
@@ -443,18 +445,18 @@ def _open(target: Target, place: str) -> grpc.Channel:
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
 
 
-def level_of(cluster: Cluster, asked: str) -> int:
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True))
+def level_of(cluster: Cluster, operation: str) -> int:
+    reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True))
     return max(reply.cluster.feature_level, 1)
 
 
-def require_levels(cluster: Cluster, asked: str, needed: Sequence[tuple[int, str]]) -> None:
+def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int, str]]) -> None:
     """Raises CommandFailed if the cluster is below one of these levels. Each has a plural that says what needs it."""
-    present = level_of(cluster, asked) if needed else 0
+    present = level_of(cluster, operation) if needed else 0
     for level, what in needed:
         if present < level:
             raise CommandFailed(
-                asked,
+                operation,
                 f"{what} need feature level {level}, the cluster is at {present}: upgrade "
                 "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
             )

@@ -40,6 +40,6 @@ exec and run return the exit status of the command; run returns 125 if it could 
 class CommandFailed(Exception):
     """Ends the command: "fairway: <asked>: <message>" on stderr, and `exit_code`."""
 
-    def __init__(self, asked: str, message: str, exit_code: int = EXIT_FAILED) -> None:
-        super().__init__(f"{asked}: {message}" if asked else message)
-        self.asked, self.message, self.exit_code = asked, message, exit_code
+    def __init__(self, operation: str, message: str, exit_code: int = EXIT_FAILED) -> None:
+        super().__init__(f"{operation}: {message}" if operation else message)
+        self.operation, self.message, self.exit_code = operation, message, exit_code

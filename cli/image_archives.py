@@ -11,12 +11,14 @@ from proto import control_pb2
 LOAD_SECONDS_MAX = 3600.0
 
 
-def load(cluster: Cluster, asked: str, reading: str, chunks: Iterator[bytes], name: str) -> control_pb2.LoadImageReply:
+def load(
+    cluster: Cluster, operation: str, reading: str, chunks: Iterator[bytes], name: str
+) -> control_pb2.LoadImageReply:
     """`chunks`: the archive, whose iterator may raise CommandFailed, or OSError: `reading` begins the message of that.
     `name`: of the image, in place of the archive's own where it is not empty."""
     messages = _Messages(chunks, reading, name)
     try:
-        return cluster.call(asked, lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX))
+        return cluster.call(operation, lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX))
     except CommandFailed:
         if messages.failure is not None:
             raise messages.failure from None

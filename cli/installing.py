@@ -136,28 +136,30 @@ def url_of(host: str) -> str:
 def install(url: str, source: Source | None) -> None:
     """Leaves fairwayd running there. A Fairway that is already installed keeps its version."""
     destination = ssh.Destination.parse(url)
-    asked = f"install Fairway on {destination.host}"
-    status, said = _run(asked, destination, _LOOK)
+    operation = f"install Fairway on {destination.host}"
+    status, said = _run(operation, destination, _LOOK)
     if status == _EXIT_ABSENT:
         if source is None:
-            raise CommandFailed(asked, "it is not installed there; give --from with a repository's URL or a .deb file")
+            raise CommandFailed(
+                operation, "it is not installed there; give --from with a repository's URL or a .deb file"
+            )
         print(f"{destination.host}: installing Fairway from {source.place}", file=sys.stderr, flush=True)
-        status, said = _run(asked, destination, _FROM_REPOSITORY if source.key else _FROM_FILE, source)
+        status, said = _run(operation, destination, _FROM_REPOSITORY if source.key else _FROM_FILE, source)
     if status == _EXIT_NO_SUDO:
         rule = f"{destination.user or 'USER'} ALL=(root) NOPASSWD: ALL"
-        raise CommandFailed(asked, f"{said}; log in as root, or allow sudo without a password in sudoers: {rule}")
+        raise CommandFailed(operation, f"{said}; log in as root, or allow sudo without a password in sudoers: {rule}")
     if status == _EXIT_NO_APT:
-        raise CommandFailed(asked, "it has no apt-get; hosts need Debian 12 or 13")
+        raise CommandFailed(operation, "it has no apt-get; hosts need Debian 12 or 13")
     if status == ssh.EXIT_SSH_FAILED:
-        raise CommandFailed(asked, f"ssh failed: {said}", EXIT_UNREACHABLE)
+        raise CommandFailed(operation, f"ssh failed: {said}", EXIT_UNREACHABLE)
     if status:
-        raise CommandFailed(asked, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
+        raise CommandFailed(operation, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
 
 
-def _run(asked: str, destination: ssh.Destination, script: str, source: Source | None = None) -> tuple[int, str]:
+def _run(operation: str, destination: ssh.Destination, script: str, source: Source | None = None) -> tuple[int, str]:
     """As root, with the package or the key as input. Returns the exit status and the end of the output."""
     if (program := shutil.which("ssh")) is None:
-        raise CommandFailed(asked, "this needs the program ssh; install OpenSSH's client")
+        raise CommandFailed(operation, "this needs the program ssh; install OpenSSH's client")
     words = ["sh", "-c", _one_line(_AS_ROOT), "sh", _one_line(script), "sh"]
     words += [source.place] if source and source.key else []
     command = [program, *destination.login(prompts=True), shlex.join(words)]
@@ -176,9 +178,9 @@ def _run(asked: str, destination: ssh.Destination, script: str, source: Source |
             )
             return done.returncode, ssh.tail(output)
     except subprocess.TimeoutExpired:
-        raise CommandFailed(asked, f"it took more than {INSTALL_SECONDS_MAX // 60} minutes") from None
+        raise CommandFailed(operation, f"it took more than {INSTALL_SECONDS_MAX // 60} minutes") from None
     except OSError as error:
-        raise CommandFailed(asked, str(error)) from error
+        raise CommandFailed(operation, str(error)) from error
 
 
 def _one_line(script: str) -> str:

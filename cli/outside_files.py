@@ -9,11 +9,11 @@ from cli.printing import output
 from proto import control_pb2
 
 
-def report_crossings(cluster: Cluster, asked: str, boundary: Boundary) -> None:
+def report_crossings(cluster: Cluster, operation: str, boundary: Boundary) -> None:
     """Of what was read since the last call. Call it before any of that is sent. Raises CommandFailed."""
     lines = list(dict.fromkeys(boundary.crossings))
     boundary.crossings.clear()
-    if lines and cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster.strict:
-        raise CommandFailed(asked, "\n  ".join(["a strict cluster accepts only files of the project:", *lines]))
+    if lines and cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster.strict:
+        raise CommandFailed(operation, "\n  ".join(["a strict cluster accepts only files of the project:", *lines]))
     for line in lines:
         output.warn(line)

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 def ask_or_own(
     cluster: Cluster,
-    asked: str,
+    operation: str,
     invoke: Callable[[control_pb2_grpc.ControlStub], T],
     own: Callable[[control_pb2_grpc.LocalStub], T],
     *,
@@ -23,12 +23,12 @@ def ask_or_own(
 ) -> T:
     """The cluster's answer, or without a leader that of this host alone, with a warning."""
     try:
-        return cluster.call(asked, invoke, repeatable=repeatable)
+        return cluster.call(operation, invoke, repeatable=repeatable)
     except CommandFailed as failure:
         if failure.exit_code != EXIT_UNREACHABLE or not cluster.is_local:
             raise
         try:
-            reply = cluster.local(asked, own)
+            reply = cluster.local(operation, own)
         except CommandFailed as second:
             raise (second if second.exit_code == EXIT_UNREACHABLE else failure) from None
         output.warn("the cluster has no leader now: this is about this host alone")

@@ -20,15 +20,15 @@ DIGEST_LENGTH = 12
 
 def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO) -> control_pb2.PullImageReply:
     """Returns when the leader has the image; CommandFailed where it cannot be had."""
-    asked = f"pull {image}"
+    operation = f"pull {image}"
     request = control_pb2.PullImageRequest(image=image, refresh=refresh)
     live, last = Live(stream), control_pb2.PullImageReply()
-    for reply in cluster.stream(asked, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
+    for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
         if reply.layers and not reply.present:
             live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _whole(image, reply)))
     if not last.image_id:
-        raise CommandFailed(asked, "the pull ended without an answer; see `fairway image ls`")
+        raise CommandFailed(operation, "the pull ended without an answer; see `fairway image ls`")
     return last
 
 

@@ -54,7 +54,7 @@ def named_failures(region: str) -> Iterator[None]:
     try:
         yield
     except CommandFailed as failure:
-        asked = ": ".join(filter(None, (f"region {region}", failure.asked)))
+        asked = ": ".join(filter(None, (f"region {region}", failure.operation)))
         raise CommandFailed(asked, failure.message, failure.exit_code) from None
 
 

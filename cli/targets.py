@@ -14,14 +14,14 @@ def list_apps(cluster: Cluster) -> Sequence[control_pb2.AppView]:
     return sorted(reply.apps, key=lambda view: view.app.meta.name)
 
 
-def list_services(cluster: Cluster, asked: str, app: str = "") -> Sequence[control_pb2.ServiceView]:
+def list_services(cluster: Cluster, operation: str, app: str = "") -> Sequence[control_pb2.ServiceView]:
     """Those of an app, or all; by app and name."""
     request = control_pb2.ListServicesRequest(app=app)
-    reply = cluster.read(asked).ListServices(request)
+    reply = cluster.read(operation).ListServices(request)
     return sorted(reply.services, key=lambda view: (view.service.app, view.service.meta.name))
 
 
-def or_app_here(cluster: Cluster, asked: str, targets: Sequence[str]) -> list[str]:
+def or_app_here(cluster: Cluster, operation: str, targets: Sequence[str]) -> list[str]:
     """The targets; where there are none, the app of this folder's Compose file. Raises CommandFailed, which names the
     apps there are."""
     if targets:
@@ -33,19 +33,19 @@ def or_app_here(cluster: Cluster, asked: str, targets: Sequence[str]) -> list[st
         return [here]
     why = f"the app {here} of this folder is not deployed" if here else "this folder has no Compose file"
     there = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
-    raise CommandFailed(asked, f"name an app, service or task: {why}, and {there}", EXIT_USAGE)
+    raise CommandFailed(operation, f"name an app, service or task: {why}, and {there}", EXIT_USAGE)
 
 
 def full_name(view: control_pb2.ServiceView) -> str:
     return f"{view.service.app}/{view.service.meta.name}"
 
 
-def one_service(cluster: Cluster, asked: str, name: str) -> control_pb2.ServiceView:
+def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.ServiceView:
     """Raises CommandFailed where none has this name, or several."""
-    found = cluster.read(asked).ListServices(control_pb2.ListServicesRequest(service=name)).services
+    found = cluster.read(operation).ListServices(control_pb2.ListServicesRequest(service=name)).services
     if not found:
-        raise CommandFailed(asked, "there is no such service; see 'fairway ls' and 'fairway ps'")
+        raise CommandFailed(operation, "there is no such service; see 'fairway ls' and 'fairway ps'")
     if len(found) > 1:
         names = ", ".join(sorted(map(full_name, found)))
-        raise CommandFailed(asked, f"several services have this name; choose one of {names}")
+        raise CommandFailed(operation, f"several services have this name; choose one of {names}")
     return found[0]

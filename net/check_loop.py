@@ -66,7 +66,9 @@ class CheckLoop:
         calm = False
         while True:
             now = trio.current_time()
-            calm_seconds = min(max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * beat.CALM_S, CHECK_SECONDS_MAX)
+            calm_seconds = min(
+                max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * beat.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
+            )
             with trio.move_on_at(max(now + wait_seconds, beat.due(calm_seconds) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)

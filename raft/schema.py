@@ -58,7 +58,7 @@ class Kind:
     """One kind of stored object: message class, table's name, index name -> keys, unique name -> key.
 
     `level`: the feature level (raft/features.py) that a transaction which writes it needs. `secret`: fields that leave
-    the voters in no form. `told`: the changes that are events as they are. `for_hosts`: all hosts know all of them, as
+    the voters in no form. `events`: the changes that are events as they are. `for_hosts`: all hosts know all of them, as
     the item of this name in HostState. `or_cluster`: those that name no tenant are the cluster's. What operators call
     it: spec/stored.py."""
 
@@ -69,7 +69,7 @@ class Kind:
     unique: Mapping[str, UniqueKeyOf] = field(default_factory=dict)
     level: int = 1
     secret: tuple[str, ...] = ()
-    told: tuple[str, ...] = ()
+    events: tuple[str, ...] = ()
     for_hosts: str = ""
     or_cluster: bool = False
 
@@ -157,7 +157,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(objects.Tenant, "tenants", Owner.TENANT, unique={"name": _name}),
     Kind(objects.Node, "nodes", Owner.SHARED, unique={"name": _name}),
     Kind(objects.JoinToken, "join_tokens", Owner.ADMINS),
-    Kind(objects.App, "apps", Owner.TENANT, unique={"name": _name_in_tenant}, told=(CREATED, REMOVED)),
+    Kind(objects.App, "apps", Owner.TENANT, unique={"name": _name_in_tenant}, events=(CREATED, REMOVED)),
     Kind(
         objects.Service,
         "services",
@@ -184,7 +184,7 @@ KINDS: tuple[Kind, ...] = (
         Owner.TENANT,
         indexes={"app": _app},
         unique={"name": _name_in_app},
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
         for_hosts="network",
     ),
     Kind(
@@ -192,7 +192,7 @@ KINDS: tuple[Kind, ...] = (
         "policies",
         Owner.TENANT,
         unique={"name": _name_in_tenant},  # key: (tenant, name)
-        told=(CREATED, UPDATED, REMOVED),
+        events=(CREATED, UPDATED, REMOVED),
         for_hosts="policy",
     ),
     Kind(
@@ -206,7 +206,7 @@ KINDS: tuple[Kind, ...] = (
             "removing": lambda volume: (volume.removing,),
         },
         unique={"name": _name_in_app},
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(
         objects.TaskFile,
@@ -232,7 +232,7 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": lambda registry: _name_in_tenant(registry) if registry.meta.tenant else _name(registry)},
         level=WORKLOADS_LEVEL,
         secret=("sealed_password",),
-        told=(CREATED, UPDATED, REMOVED),
+        events=(CREATED, UPDATED, REMOVED),
     ),
     Kind(
         Issuer,
@@ -241,7 +241,7 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_account_key", "sealed_eab_key"),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(
         Certificate,
@@ -258,7 +258,7 @@ KINDS: tuple[Kind, ...] = (
         Owner.TENANT,
         unique={"name": lambda fault: _name(fault) if fault.meta.tenant in ("", "default") else _name_in_tenant(fault)},
         level=COMPOSE_LEVEL,
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
         for_hosts="fault",
     ),
     Kind(
@@ -271,9 +271,9 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=SITES_LEVEL,
         secret=("sealed_env",),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
-    Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
+    Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, events=(CREATED, REMOVED)),
     Kind(
         Webhook,
         "webhooks",
@@ -281,7 +281,7 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": lambda webhook: _name_in_tenant(webhook) if webhook.confined else _name(webhook)},
         level=COMPOSE_LEVEL,
         secret=("sealed_url", "sealed_secret", "sealed_template", "sealed_headers", "sealed_password"),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(Notice, "notices", Owner.ADMINS, indexes={"webhook": lambda each: (each.webhook_id,)}, level=MONITORING_LEVEL),
     Kind(
@@ -299,7 +299,7 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_script",),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(
         BackupTarget,
@@ -308,7 +308,7 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=SITES_LEVEL,
         secret=("sealed_access", "sealed_host_password"),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
     Kind(Revocation, "revocations", Owner.ADMINS, level=ACCESS_LEVEL, for_hosts="revocation"),
@@ -336,10 +336,10 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name, "cluster": lambda region: region.cluster_id, "account": lambda each: each.account_id},
         level=SITES_LEVEL,
         secret=("sealed_tickets",),
-        told=(CREATED, REMOVED),
+        events=(CREATED, REMOVED),
     ),
     Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
-    Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, told=(CREATED, REMOVED), or_cluster=True),
+    Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, events=(CREATED, REMOVED), or_cluster=True),
     Kind(PlannerFault, "planner_faults", Owner.TENANT, level=ISOLATION_LEVEL, or_cluster=True),
     Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/access/audit/index.py
     Kind(

@@ -18,7 +18,7 @@ from bench.scale.instructions import read_instruction
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
-from daemon.agent.session.transport import Line, RemoteLine
+from daemon.agent.session.transport import RemoteTransport, Transport
 from daemon.node.config.sections import Config
 from daemon.node.host.description import fairway_version
 from daemon.node.host.state_parts import follow_digests
@@ -140,12 +140,12 @@ class Host:
     def crash(self, task_id: str) -> None:
         self._set(task_id, objects.TASK_STATE_FAILED)
 
-    def _open_line(self, to: Leader) -> Line:
+    def _open_line(self, to: Leader) -> Transport:
         self._shared.counts["sessions"] += 1
         channel = self._peers.channel(to.node_id, to.address, to.api_port)
         session = channel.stream_stream("/fairway.v1.Host/Session", self._written, self._read)
         sender = _Sender(partial(self._shared.datagrams.tell, self._address))
-        return RemoteLine(session(), cast(Any, sender), to.address)
+        return RemoteTransport(session(), cast(Any, sender), to.address)
 
     def _written(self, report: HostReport) -> bytes:
         self._shared.counts["reports"] += 1

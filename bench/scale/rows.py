@@ -157,13 +157,13 @@ class Rows:
     def _wait_recovered(self) -> None:
         """Until no session was opened for so long that no host can be declared down any more, and all are ready."""
         sessions, since_s, hosts = -1, 0.0, self._cluster.fleet()["hosts"]
-        calm_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
+        idle_wait_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
 
         def calm(now: Counters) -> bool:
             nonlocal sessions, since_s
             if now["sessions"] != sessions:
                 sessions, since_s = now["sessions"], time.monotonic()
-            return time.monotonic() - since_s >= calm_s and self._cluster.ready_hosts() == hosts
+            return time.monotonic() - since_s >= idle_wait_s and self._cluster.ready_hosts() == hosts
 
         self._cluster.settle(calm)
 

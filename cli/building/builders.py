@@ -38,16 +38,18 @@ class Builder:
         return self.kind in (Kind.BUILDX, Kind.DOCKER)
 
 
-def find(asked: str, environment: Mapping[str, str], named: str = "") -> Builder | None:
+def find(operation: str, environment: Mapping[str, str], named: str = "") -> Builder | None:
     """The builder that a person names (`named`, else FAIRWAY_BUILDER), or else the first that works. None where there
-    is none. Raises CommandFailed, which begins with `asked`, where the one that is named is of no use."""
+    is none. Raises CommandFailed, which begins with `operation`, where the one that is named is of no use."""
     if wanted := named or environment.get(VARIABLE, ""):
         kind = PROGRAMS.get(Path(wanted).name)
         if kind is None:
-            raise CommandFailed(asked, f"{wanted!r} is not a supported builder; use {', '.join(PROGRAMS)}", EXIT_USAGE)
+            raise CommandFailed(
+                operation, f"{wanted!r} is not a supported builder; use {', '.join(PROGRAMS)}", EXIT_USAGE
+            )
         program = shutil.which(wanted)
         if program is None:
-            raise CommandFailed(asked, f"{wanted} is not installed")
+            raise CommandFailed(operation, f"{wanted} is not installed")
         return _checked(kind, program)
     for name, kind in PROGRAMS.items():
         program = shutil.which(name)

@@ -83,8 +83,8 @@ def load(builder: Builder, order: Order, built: str, cluster: Cluster, stream: T
         if found.image.app:  # only that app has it so far
             _tag(cluster, control_pb2.TagImageRequest(image=order.image, name=order.image))
     else:
-        asked = f"load the image {order.image}"
-        reply = image_archives.load(cluster, asked, asked, _archive(builder, built, asked), order.image)
+        operation = f"load the image {order.image}"
+        reply = image_archives.load(cluster, operation, operation, _archive(builder, built, operation), order.image)
         for image in reply.images:
             print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
     for name in order.further_names:
@@ -95,7 +95,7 @@ def _tag(cluster: Cluster, request: control_pb2.TagImageRequest) -> None:
     cluster.ask(f"tag {request.image}").TagImage(request)
 
 
-def _archive(builder: Builder, built: str, asked: str) -> Iterator[bytes]:
+def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
     """The image in the format of `docker save`, which all of them write."""
     command = [builder.program, "save", built]
     if builder.kind.value == "buildah":
@@ -112,7 +112,7 @@ def _archive(builder: Builder, built: str, asked: str) -> Iterator[bytes]:
         if code != 0:
             errors.seek(0)
             said = errors.read().decode(errors="replace").strip()[-_WORDS_MAX:]
-            raise CommandFailed(asked, f"{builder.kind.value} cannot export it: {said}")
+            raise CommandFailed(operation, f"{builder.kind.value} cannot export it: {said}")
 
 
 def _image_id(builder: Builder, built: str) -> str:

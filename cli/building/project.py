@@ -83,13 +83,13 @@ def build_missing(
     ]
     if not forced and not missing:
         return built
-    asked, wishes = f"deploy {app.name}", wishes or Wishes()
-    if builder := builders.find(asked, os.environ, wishes.builder):
+    operation, wishes = f"deploy {app.name}", wishes or Wishes()
+    if builder := builders.find(operation, os.environ, wishes.builder):
         forced += [name for name in missing if name in own or not _pulled(cluster, names[name], stream)]
         return built | build(model, builder, forced, cluster, stream, wishes, app.name)
     if lacking := forced if when is When.ALWAYS else [name for name in (*forced, *missing) if name in own]:
         what = f"{', '.join(lacking)} must be built, and there is no builder here"
-        raise CommandFailed(asked, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
+        raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
     return built
 
 

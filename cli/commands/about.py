@@ -43,7 +43,7 @@ def lab_main(arguments: Sequence[str]) -> int:
     return int(_of_lab("lab", "lab.main").main(list(arguments)) or 0)
 
 
-def _of_lab(asked: str, module: str) -> ModuleType:
+def _of_lab(operation: str, module: str) -> ModuleType:
     if importlib.util.find_spec("lab") is None:
-        raise CommandFailed(asked, "this is only the client; install the whole fairway package, on Linux")
+        raise CommandFailed(operation, "this is only the client; install the whole fairway package, on Linux")
     return importlib.import_module(module)

@@ -11,11 +11,11 @@ from proto.address_pools_pb2 import GrowPoolsRequest
 
 
 def grow(options: argparse.Namespace) -> int:
-    asked = "grow the address pools"
+    operation = "grow the address pools"
     if not options.address_pool and not options.vip_pool:
-        raise CommandFailed(asked, "give --address-pool or --vip-pool; `fairway status` shows both", EXIT_USAGE)
+        raise CommandFailed(operation, "give --address-pool or --vip-pool; `fairway status` shows both", EXIT_USAGE)
     request = GrowPoolsRequest(host_pool=options.address_pool, vip_pool=options.vip_pool, force=options.force)
-    reply = connect(options).ask(asked, repeatable=True).GrowPools(request)
+    reply = connect(options).ask(operation, repeatable=True).GrowPools(request)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

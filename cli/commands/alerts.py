@@ -34,12 +34,12 @@ def ls(options: argparse.Namespace) -> int:
 
 def show(options: argparse.Namespace) -> int:
     """Those that are not over; else the last one that is."""
-    target, asked = options.target, f"show alert {options.target}"
-    known = _list(options, asked, ListAlertsRequest(resolved=True)).alerts
+    target, operation = options.target, f"show alert {options.target}"
+    known = _list(options, operation, ListAlertsRequest(resolved=True)).alerts
     found = [each for each in known if target in (each.meta.name, each.subject, each.app or None)]
     found = found or [each for each in known if target and each.meta.id.startswith(target)]
     if not found:
-        raise CommandFailed(asked, "there is no such alert; `fairway alert ls --all` lists them")
+        raise CommandFailed(operation, "there is no such alert; `fairway alert ls --all` lists them")
     found = [each for each in found if each.state != Alert.STATE_RESOLVED] or found[:1]
     if options.output == "json":
         output.print_items(found)
@@ -49,16 +49,16 @@ def show(options: argparse.Namespace) -> int:
 
 
 def silence(options: argparse.Namespace) -> int:
-    asked = "silence alerts"
+    operation = "silence alerts"
     if "" in (options.target, options.alert):  # an unset shell variable must not silence more
-        raise CommandFailed(asked, "the name is empty", EXIT_USAGE)
+        raise CommandFailed(operation, "the name is empty", EXIT_USAGE)
     if options.all == bool(options.target or options.alert):
-        raise CommandFailed(asked, "name a target or --alert, or else use --all", EXIT_USAGE)
+        raise CommandFailed(operation, "name a target or --alert, or else use --all", EXIT_USAGE)
     duration_ms = option_duration_ms("--for", options.duration, needs_unit=True)
     request = CreateSilenceRequest(
         target=options.target, alert=options.alert, duration_ms=duration_ms, comment=options.comment
     )
-    reply = connect(options).ask(asked).CreateSilence(request)
+    reply = connect(options).ask(operation).CreateSilence(request)
     return output.print_result(
         options,
         reply,
@@ -86,13 +86,13 @@ def silences(options: argparse.Namespace) -> int:
 
 
 def unsilence(options: argparse.Namespace) -> int:
-    asked = f"end silence {options.silence}"
-    reply = connect(options).ask(asked).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
+    operation = f"end silence {options.silence}"
+    reply = connect(options).ask(operation).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
     return output.print_result(options, reply.silence, f"Ended the silence of {_matched(reply.silence)}.")
 
 
-def firing(cluster: Cluster, asked: str) -> list[Alert]:
-    reply = cluster.read(asked).ListAlerts(ListAlertsRequest())
+def firing(cluster: Cluster, operation: str) -> list[Alert]:
+    reply = cluster.read(operation).ListAlerts(ListAlertsRequest())
     return [each for each in reply.alerts if each.state == Alert.STATE_FIRING]
 
 
@@ -103,8 +103,8 @@ def print_firing(alerts: Sequence[Alert]) -> None:
         print(f"and {len(alerts) - STATUS_ALERTS_MAX} more: fairway alert ls")
 
 
-def _list(options: argparse.Namespace, asked: str, request: ListAlertsRequest) -> ListAlertsReply:
-    return connect(options).read(asked).ListAlerts(request)
+def _list(options: argparse.Namespace, operation: str, request: ListAlertsRequest) -> ListAlertsReply:
+    return connect(options).read(operation).ListAlerts(request)
 
 
 def _owner(stored: Alert | Silence) -> str:

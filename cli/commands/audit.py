@@ -46,12 +46,12 @@ def retention(options: argparse.Namespace) -> int:
         age_ms_max=option_duration_ms("--age", options.age, needs_unit=True) if options.age else 0,
         bytes_max=_size_bytes(options.size),
     )
-    asked = "set the retention of the audit log"
+    operation = "set the retention of the audit log"
     if problem := retention_problem(wanted):
-        raise CommandFailed(asked, problem, EXIT_USAGE)
+        raise CommandFailed(operation, problem, EXIT_USAGE)
     cluster = connect(options)
     if options.age or options.size:
-        reply = cluster.ask(asked).SetAuditRetention(wanted)
+        reply = cluster.ask(operation).SetAuditRetention(wanted)
     else:
         reply = cluster.read("read the retention of the audit log").GetAuditRetention(
             audit_pb2.GetAuditRetentionRequest()

@@ -31,29 +31,29 @@ CONTEXT_STEM_CHARACTERS_MAX = 48  # leaves room for "-rehearsal" and a number
 
 
 def create(options: argparse.Namespace) -> int:
-    asked = f"back up to {options.file}"
-    seal, phrase = passphrase.new_seal(), _passphrase(asked, options.passphrase_file)
+    operation = f"back up to {options.file}"
+    seal, phrase = passphrase.new_seal(), _passphrase(operation, options.passphrase_file)
     if phrase != passphrase.visible(phrase):
         output.warn(f"the passphrase includes a byte order mark or spaces around it from {options.passphrase_file}")
-    request = control_pb2.CreateBackupRequest(seal=seal, sealing_key=_key(asked, phrase, seal))
+    request = control_pb2.CreateBackupRequest(seal=seal, sealing_key=_key(operation, phrase, seal))
     path = Path(options.file)
     if path.exists():
-        raise CommandFailed(asked, "the file already exists; choose another name or remove it first")
+        raise CommandFailed(operation, "the file already exists; choose another name or remove it first")
     unfinished = path.with_name(f".{path.name}.unfinished")
     try:
         with os.fdopen(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY, 0o600), "wb") as file:
             replies = connect(options).stream(
-                asked, lambda control: control.CreateBackup(request, timeout=CALL_SECONDS_MAX)
+                operation, lambda control: control.CreateBackup(request, timeout=CALL_SECONDS_MAX)
             )
             envelope = backup_envelope.Envelope(file, seal, request.sealing_key) if options.encrypt else None
             for reply in replies:
                 (envelope or file).write(reply.data)
             if envelope is not None:
                 envelope.finish()
-        contents = _verified(asked, unfinished, request.sealing_key)
+        contents = _verified(operation, unfinished, request.sealing_key)
         durable.replace(unfinished, path)
     except OSError as error:
-        raise CommandFailed(asked, f"{error.strerror or error}") from error
+        raise CommandFailed(operation, f"{error.strerror or error}") from error
     finally:
         unfinished.unlink(missing_ok=True)
     _print_contents(options, path, contents, "Wrote and checked")
@@ -68,18 +68,18 @@ def verify(options: argparse.Namespace) -> int:
         raise CommandFailed("verify a backup", "name either a file, or a target with --from", EXIT_USAGE)
     if of_target:
         return backup_targets.verify(options)
-    asked = f"verify {options.file}"
+    operation = f"verify {options.file}"
     path = Path(options.file)
-    contents, key = _contents_and_key(asked, path, options.passphrase_file)
+    contents, key = _contents_and_key(operation, path, options.passphrase_file)
     if key:
         try:
             passphrase.unsealed(contents.header.seal, key, contents.header.cluster_id)
             with _opened(path, key) as file:
                 backup_file.check_author(file, contents.header, key)
         except passphrase.WrongPassphrase as error:
-            raise CommandFailed(asked, f"the file is whole, but {error}") from error
+            raise CommandFailed(operation, f"the file is whole, but {error}") from error
         except backup_file.BackupBroken as error:
-            raise CommandFailed(asked, str(error)) from error
+            raise CommandFailed(operation, str(error)) from error
     _print_contents(options, path, contents, "Verified:")
     return EXIT_OK
 
@@ -88,17 +88,19 @@ def restore(options: argparse.Namespace) -> int:
     if options.end_rehearsal:
         return _end_rehearsal(options)
     first, name = backup_targets.restore_source(options)
-    asked = f"restore {name}"
+    operation = f"restore {name}"
     if options.file:
-        _, first.sealing_key = _contents_and_key(asked, Path(options.file), options.passphrase_file)
+        _, first.sealing_key = _contents_and_key(operation, Path(options.file), options.passphrase_file)
     first.rehearsal = options.rehearsal
-    plan = _send(options, asked, first, plan_only=True)
+    plan = _send(options, operation, first, plan_only=True)
     if options.rehearsal and not plan.plan.rehearsal:
-        raise CommandFailed(asked, "this host's fairwayd is too old for --rehearsal: upgrade fairway, and restart it")
+        raise CommandFailed(
+            operation, "this host's fairwayd is too old for --rehearsal: upgrade fairway, and restart it"
+        )
     if options.plan:
         return _show_plan(options, plan.plan, f"Restoring {name} would")
     _agree(options, plan.plan, f"Restoring {name} will")
-    reply = _send(options, asked, first, plan_only=False)
+    reply = _send(options, operation, first, plan_only=False)
     context = "" if options.no_context else store_context(_context_name(reply), reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
@@ -118,15 +120,15 @@ def _context_name(reply: control_pb2.RestoreReply) -> str:
 
 
 def _end_rehearsal(options: argparse.Namespace) -> int:
-    asked = "end the rehearsal"
+    operation = "end the rehearsal"
     if options.file or options.repository or options.rehearsal:
-        raise CommandFailed(asked, "--end-rehearsal takes neither a backup nor --rehearsal", EXIT_USAGE)
+        raise CommandFailed(operation, "--end-rehearsal takes neither a backup nor --rehearsal", EXIT_USAGE)
     cluster = connect(options, all_tenants=True)
-    plan = cluster.ask(asked).EndRehearsal(control_pb2.EndRehearsalRequest(plan_only=True)).plan
+    plan = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Ending the rehearsal would")
     _agree(options, plan, "Ending the rehearsal will")
-    reply = cluster.ask(asked).EndRehearsal(control_pb2.EndRehearsalRequest())
+    reply = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest())
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
@@ -157,7 +159,7 @@ def _recover(options: argparse.Namespace, request: control_pb2.RecoverRequest) -
 
 
 def _send(
-    options: argparse.Namespace, asked: str, first: control_pb2.RestoreRequest, plan_only: bool
+    options: argparse.Namespace, operation: str, first: control_pb2.RestoreRequest, plan_only: bool
 ) -> control_pb2.RestoreReply:
     first.node_name, first.address, first.plan_only = options.name, options.address, plan_only
     first.labels.update(labels_of(options.label))
@@ -165,7 +167,7 @@ def _send(
     require_public_addresses(connect_local(options), options.public_address)
     messages = _messages(first, options.file) if options.file else iter([first])
     timeout_s = CALL_SECONDS_MAX if options.file else backup_targets.TRANSFER_SECONDS_MAX
-    return connect_local(options).ask_local(asked).Restore(messages, timeout=timeout_s)
+    return connect_local(options).ask_local(operation).Restore(messages, timeout=timeout_s)
 
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
@@ -178,44 +180,47 @@ def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_
 # ---- files --------------------------------------------------------------------------------------
 
 
-def _contents_and_key(asked: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
+def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
     """Of a file that is whole. The key is empty without a passphrase."""
-    with _reading(asked, path), path.open("rb") as file:
+    with _reading(operation, path), path.open("rb") as file:
         seal = backup_envelope.read_seal(file)
     if seal is None:
-        contents = _verified(asked, path, b"")
+        contents = _verified(operation, path, b"")
         if not passphrase_file:
             return contents, b""
         header = contents.header
         key = _fitting_key(
-            asked, passphrase_file, header.seal, lambda key: passphrase.unsealed(header.seal, key, header.cluster_id)
+            operation,
+            passphrase_file,
+            header.seal,
+            lambda key: passphrase.unsealed(header.seal, key, header.cluster_id),
         )
         return contents, key
     if not passphrase_file:
-        raise CommandFailed(asked, "the backup is encrypted; add --passphrase-file", EXIT_USAGE)
+        raise CommandFailed(operation, "the backup is encrypted; add --passphrase-file", EXIT_USAGE)
 
     def read_start(key: bytes) -> bytes:
         with _opened(path, key) as file:
             return file.read(1)
 
-    with _reading(asked, path):
-        key = _fitting_key(asked, passphrase_file, seal, read_start)
-    return _verified(asked, path, key), key
+    with _reading(operation, path):
+        key = _fitting_key(operation, passphrase_file, seal, read_start)
+    return _verified(operation, path, key), key
 
 
-def _fitting_key(asked: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
+def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
     """Of the first spelling of the passphrase that `attempt` takes; if it takes none, of the passphrase as it is."""
     keys = []
-    for spelling in passphrase.spellings(_passphrase(asked, path)):
-        keys.append(_key(asked, spelling, seal))
+    for spelling in passphrase.spellings(_passphrase(operation, path)):
+        keys.append(_key(operation, spelling, seal))
         with contextlib.suppress(passphrase.WrongPassphrase, backup_file.BackupBroken):
             attempt(keys[-1])
             return keys[-1]
     return keys[0]
 
 
-def _verified(asked: str, path: Path, key: bytes) -> backup_file.BackupContents:
-    with _reading(asked, path), _opened(path, key) as file:
+def _verified(operation: str, path: Path, key: bytes) -> backup_file.BackupContents:
+    with _reading(operation, path), _opened(path, key) as file:
         return backup_file.verify(file)
 
 
@@ -226,24 +231,24 @@ def _opened(path: Path, key: bytes) -> Iterator[BinaryIO]:
 
 
 @contextlib.contextmanager
-def _reading(asked: str, path: Path) -> Iterator[None]:
+def _reading(operation: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise CommandFailed(asked, f"{error.strerror or error}") from error
+        raise CommandFailed(operation, f"{error.strerror or error}") from error
     except backup_file.BackupBroken as error:
-        raise CommandFailed(asked, f"{path} cannot be used: {error}") from error
+        raise CommandFailed(operation, f"{path} cannot be used: {error}") from error
 
 
-def _key(asked: str, phrase: bytes, seal: BackupSeal) -> bytes:
+def _key(operation: str, phrase: bytes, seal: BackupSeal) -> bytes:
     """The key that the passphrase makes; the passphrase itself goes nowhere."""
     try:
         return passphrase.sealing_key(phrase, seal)
     except passphrase.WrongPassphrase as error:
-        raise CommandFailed(asked, str(error)) from error
+        raise CommandFailed(operation, str(error)) from error
 
 
-def _passphrase(asked: str, path: str) -> bytes:
+def _passphrase(operation: str, path: str) -> bytes:
     try:
         if path == "-":
             content = sys.stdin.buffer.read(PASSPHRASE_FILE_BYTES_MAX)
@@ -252,9 +257,9 @@ def _passphrase(asked: str, path: str) -> bytes:
                 content = file.read(PASSPHRASE_FILE_BYTES_MAX)
         return passphrase.passphrase_of(content)
     except OSError as error:
-        raise CommandFailed(asked, f"the passphrase file {path}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"the passphrase file {path}: {error.strerror or error}") from error
     except passphrase.WrongPassphrase as error:
-        raise CommandFailed(asked, str(error)) from error
+        raise CommandFailed(operation, str(error)) from error
 
 
 # ---- showing ------------------------------------------------------------------------------------

@@ -29,61 +29,61 @@ _AMBIGUOUS_COMMENT = (
 )
 
 
-def _text(asked: str, name: str) -> str:
+def _text(operation: str, name: str) -> str:
     if not name:
         return ""
     try:
         with sys.stdin.buffer if name == "-" else Path(name).open("rb") as file:
             return file.read(ACCESS_BYTES_MAX + 1).decode("utf-8-sig").replace("\r\n", "\n")
     except OSError as error:
-        raise CommandFailed(asked, f"{name}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"{name}: {error.strerror or error}") from error
     except UnicodeDecodeError:
-        raise CommandFailed(asked, f"{name} is not UTF-8 text") from None
+        raise CommandFailed(operation, f"{name} is not UTF-8 text") from None
 
 
-def _variables(asked: str, name: str) -> dict[str, str]:
+def _variables(operation: str, name: str) -> dict[str, str]:
     """Values are taken as they stand, apart from quotes around them and a comment after a space: keys may contain $
     and #."""
     found = {}
-    for number, line in enumerate(map(str.strip, _text(asked, name).split("\n")), 1):
+    for number, line in enumerate(map(str.strip, _text(operation, name).split("\n")), 1):
         if line and not line.startswith("#"):
             key, equals, value = line.removeprefix("export ").partition("=")
             if not equals or not (key := key.strip()).isidentifier():
-                raise CommandFailed(asked, f"{name}, line {number}: write it like NAME=value", EXIT_USAGE)
+                raise CommandFailed(operation, f"{name}, line {number}: write it like NAME=value", EXIT_USAGE)
             parts = _VALUE.fullmatch(value)
             assert parts is not None
             if parts["comment"] and key == "RESTIC_PASSWORD":
-                raise CommandFailed(asked, f"{name}, line {number}: {_AMBIGUOUS_COMMENT}", EXIT_USAGE)
+                raise CommandFailed(operation, f"{name}, line {number}: {_AMBIGUOUS_COMMENT}", EXIT_USAGE)
             found[key] = parts["quoted"] if parts["quote"] else parts["plain"].strip()
     return found
 
 
-def _access(options: argparse.Namespace, asked: str) -> messages.BackupAccess:
+def _access(options: argparse.Namespace, operation: str) -> messages.BackupAccess:
     """The env file may name repository and password, as for restic itself."""
-    variables = _variables(asked, options.env_file)
+    variables = _variables(operation, options.env_file)
     repository, password = variables.pop("RESTIC_REPOSITORY", ""), variables.pop("RESTIC_PASSWORD", "")
     access = messages.BackupAccess(
         repository=(options.repository or repository).removeprefix("local:"),
-        password=(_text(asked, options.password_file) or password).strip(),
+        password=(_text(operation, options.password_file) or password).strip(),
         environment=variables,
         options=options.option,
-        ca_pem=_text(asked, options.ca_file),
-        ssh_key=_text(asked, options.ssh_key_file),
-        known_hosts=_text(asked, options.known_hosts_file),
+        ca_pem=_text(operation, options.ca_file),
+        ssh_key=_text(operation, options.ssh_key_file),
+        known_hosts=_text(operation, options.known_hosts_file),
     )
     if not access.repository or not (access.password or options.password_file):
-        raise CommandFailed(asked, "--repository and --password-file are needed", EXIT_USAGE)
+        raise CommandFailed(operation, "--repository and --password-file are needed", EXIT_USAGE)
     if problems := [*access_problems(access)]:
-        raise CommandFailed(asked, "; ".join(problems), EXIT_USAGE)
+        raise CommandFailed(operation, "; ".join(problems), EXIT_USAGE)
     return access
 
 
 def create(options: argparse.Namespace) -> int:
-    asked = f"create the backup target {options.name}"
+    operation = f"create the backup target {options.name}"
     request = messages.SetBackupTargetRequest(
-        name=options.name, access=_access(options, asked), tenants=options.for_tenant, replace=options.replace
+        name=options.name, access=_access(options, operation), tenants=options.for_tenant, replace=options.replace
     )
-    reply = connected(options, asked).ask(asked).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
+    reply = connected(options, operation).ask(operation).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":
@@ -98,11 +98,11 @@ def create(options: argparse.Namespace) -> int:
 
 
 def change_password(options: argparse.Namespace) -> int:
-    asked = f"change the password of the backup target {options.name}"
-    access = messages.BackupAccess(password=_text(asked, options.password_file).strip())
-    require_level(cluster := connect(options), asked, RECOVERY_LEVEL, "changes of a target's password")
+    operation = f"change the password of the backup target {options.name}"
+    access = messages.BackupAccess(password=_text(operation, options.password_file).strip())
+    require_level(cluster := connect(options), operation, RECOVERY_LEVEL, "changes of a target's password")
     request = messages.SetBackupTargetRequest(name=options.name, access=access, only_password=True)
-    reply = cluster.ask(asked).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
+    reply = cluster.ask(operation).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
     for warning in reply.warnings:
         output.warn(warning)
     print(f"The target {options.name} has the new password. Keep the old one to restore earlier states of the cluster.")
@@ -110,8 +110,10 @@ def change_password(options: argparse.Namespace) -> int:
 
 
 def ls(options: argparse.Namespace) -> int:
-    asked, now = "list backup targets", time.time_ns() // 1_000_000
-    targets = connected(options, asked).read(asked).ListBackupTargets(messages.ListBackupTargetsRequest()).targets
+    operation, now = "list backup targets", time.time_ns() // 1_000_000
+    targets = (
+        connected(options, operation).read(operation).ListBackupTargets(messages.ListBackupTargetsRequest()).targets
+    )
 
     def row(target: messages.BackupTarget) -> tuple[str, ...]:
         policy, status = target.policy, target.status
@@ -130,36 +132,41 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    asked = f"remove the backup target {options.name}"
-    connected(options, asked).ask(asked).RemoveBackupTarget(messages.RemoveBackupTargetRequest(name=options.name))
+    operation = f"remove the backup target {options.name}"
+    connected(options, operation).ask(operation).RemoveBackupTarget(
+        messages.RemoveBackupTargetRequest(name=options.name)
+    )
     print(options.name)
     return EXIT_OK
 
 
 def back_up_cluster(options: argparse.Namespace) -> int:
-    asked, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), At(Findings())
+    operation, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), At(Findings())
     keep = dict(each.strip().partition("=")[::2] for each in options.keep.split(",")) if options.keep else None
     given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
     POLICY.read({key: value for key, value in given.items() if value}, policy, at)
     check_policy(policy, at)
     if at.findings.problems:
-        raise CommandFailed(asked, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
-    cluster = connected(options, asked)
-    started = cluster.ask(asked).BackUpCluster(messages.BackUpClusterRequest(policy=policy, stop=options.stop))
+        raise CommandFailed(operation, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
+    cluster = connected(options, operation)
+    started = cluster.ask(operation).BackUpCluster(messages.BackUpClusterRequest(policy=policy, stop=options.stop))
     if options.stop and options.output != "json":
         print(f"The cluster's state is no longer backed up to {options.to}.")
-    return follow(cluster, options, asked, started)
+    return follow(cluster, options, operation, started)
 
 
 def verify(options: argparse.Namespace) -> int:
-    asked, replies = f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}", []
+    operation, replies = (
+        f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}",
+        [],
+    )
     if options.all_data if options.drill else options.volume:
-        raise CommandFailed(asked, "--volume is for --drill, and --all-data is not", EXIT_USAGE)
+        raise CommandFailed(operation, "--volume is for --drill, and --all-data is not", EXIT_USAGE)
     request = messages.VerifyBackupsRequest(target=options.target, all_data=options.all_data)
-    request.drill, request.volume, cluster = options.drill, options.volume, connected(options, asked)
+    request.drill, request.volume, cluster = options.drill, options.volume, connected(options, operation)
     if options.drill:
-        require_level(cluster, asked, RECOVERY_LEVEL, "drills")
-    for reply in cluster.stream(asked, lambda control: control.VerifyBackups(request)):
+        require_level(cluster, operation, RECOVERY_LEVEL, "drills")
+    for reply in cluster.stream(operation, lambda control: control.VerifyBackups(request)):
         replies.append(reply)
         if options.output != "json":
             print(f"{'FAILED' if reply.failed else 'ok':<7}{reply.subject}: {reply.message}", flush=True)
@@ -170,14 +177,16 @@ def verify(options: argparse.Namespace) -> int:
 
 def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
     """The first message of `fairway restore`, and what to call its source."""
-    asked = "restore a cluster"
+    operation = "restore a cluster"
     names = ("repository", "password_file", "env_file", "ca_file", "ssh_key_file", "known_hosts_file", "option")
     of_repository = any(getattr(options, name) for name in (*names, "at", "cluster"))
     if bool(options.file) == bool(of_repository) or (options.file and not options.passphrase_file):
-        raise CommandFailed(asked, "name a file and --passphrase-file, or --repository and --password-file", EXIT_USAGE)
+        raise CommandFailed(
+            operation, "name a file and --passphrase-file, or --repository and --password-file", EXIT_USAGE
+        )
     if options.file:
         return RestoreRequest(), options.file
-    access = _access(options, asked)
+    access = _access(options, operation)
     request = RestoreRequest(source=access, at_unix_ms=at_unix_ms(options), cluster=options.cluster)
-    request.earlier_password = _text(asked, options.passphrase_file).strip()
+    request.earlier_password = _text(operation, options.passphrase_file).strip()
     return request, location_of(access.repository)

@@ -21,14 +21,14 @@ def build(options: argparse.Namespace) -> int:
     choices = Choices(options.name, profiles, options.env_file, options.project_directory, readable=options.allow_read)
     model = read_model([*files, *options.files], choices)
     found = project.sections(model)
-    asked = f"build {model.name}"
+    operation = f"build {model.name}"
     if unbuilt := [name for name in services if name not in found]:
-        raise CommandFailed(asked, f"{', '.join(unbuilt)} has no build section")
+        raise CommandFailed(operation, f"{', '.join(unbuilt)} has no build section")
     if not found:
-        raise CommandFailed(asked, "no service has a build section")
-    builder = builders.find(asked, os.environ, options.builder)
+        raise CommandFailed(operation, "no service has a build section")
+    builder = builders.find(operation, os.environ, options.builder)
     if builder is None:
-        raise CommandFailed(asked, f"no builder works here: {builders.INSTALL}")
+        raise CommandFailed(operation, f"no builder works here: {builders.INSTALL}")
     wishes = project.Wishes(options.builder, options.no_cache, options.pull, options.build_arg)
     stream = sys.stderr if options.quiet else sys.stdout
     built = project.build(model, builder, services or found, connect(options), stream, wishes)

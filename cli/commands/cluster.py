@@ -177,10 +177,10 @@ def status(options: argparse.Namespace) -> int:
 
 
 def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView], list[Alert]]:
-    asked = "show the status"
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
-    nodes = all_nodes(cluster, asked)
-    return reply, nodes, firing(cluster, asked) if reply.cluster.feature_level >= MONITORING_LEVEL else []
+    operation = "show the status"
+    reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
+    nodes = all_nodes(cluster, operation)
+    return reply, nodes, firing(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
 
 
 def plain_status(

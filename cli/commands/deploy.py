@@ -48,7 +48,7 @@ def deploy(options: argparse.Namespace) -> int:
     project, request = read_request(options)
     name = request.app.name
     cluster = connect(options)
-    require_files_known(cluster, f"deploy {name}", request.app)
+    require_app_supported(cluster, f"deploy {name}", request.app)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
     ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
@@ -104,13 +104,13 @@ def with_line(project: Project) -> Iterator[None]:
         if not (path := refused_key(failure.__cause__)):
             raise
         place = project.model.findings.key(project.model.place(path), ())
-        raise CommandFailed(failure.asked, f"{place}: {failure.message}", failure.exit_code) from failure
+        raise CommandFailed(failure.operation, f"{place}: {failure.message}", failure.exit_code) from failure
 
 
 def plan(options: argparse.Namespace) -> int:
     project, request = read_request(options)
     cluster = connect(options)
-    require_files_known(cluster, f"plan {request.app.name}", request.app)
+    require_app_supported(cluster, f"plan {request.app.name}", request.app)
     stream = sys.stderr if options.output == "json" else sys.stdout
     ship_files(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
     request.images_to_build.extend(images_to_build(project.model, request.app, cluster))
@@ -127,14 +127,14 @@ def plan(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec) -> None:
+def require_app_supported(cluster: Cluster, operation: str, app: control_pb2.AppSpec) -> None:
     """Refuses an app with parts that a leader of an older build would ignore."""
     needed = [*levels_needed(app)]
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
     newer = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
     needed += [(MONITORING_LEVEL, what) for what in newer if what]
-    require_levels(cluster, asked, needed)
+    require_levels(cluster, operation, needed)
 
 
 def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project, control_pb2.DeployAppRequest]:
@@ -144,12 +144,12 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
 
 
 def ship_files(
-    cluster: Cluster, asked: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
+    cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
 ) -> None:
     """Settles the mounts of the project's own files, and says what each of them is."""
     boundary = project.model.findings.boundary
-    report_crossings(cluster, asked, boundary)
-    lines, warnings = ship(cluster, asked, app, project.mounts, project.folder, boundary, plan_only=plan_only)
+    report_crossings(cluster, operation, boundary)
+    lines, warnings = ship(cluster, operation, app, project.mounts, project.folder, boundary, plan_only=plan_only)
     for line in lines:
         print(line, file=stream)
     for warning in warnings:

@@ -36,9 +36,16 @@ _OUTCOMES = {
 def examine(options: argparse.Namespace) -> int:
     """Exit status 0, EXIT_WARNINGS or EXIT_FOUND_BROKEN, after the worst finding."""
     cluster = connect(options)
-    request, asked = doctor_pb2.DoctorRequest(hosts_max=0 if options.all_hosts else HOSTS_MAX), "examine the cluster"
+    request, operation = (
+        doctor_pb2.DoctorRequest(hosts_max=0 if options.all_hosts else HOSTS_MAX),
+        "examine the cluster",
+    )
     # The own daemon answers also where this host is no voter, or in no cluster at all.
-    reply = cluster.ask_local(asked).ExamineHost(request) if cluster.is_local else cluster.read(asked).Doctor(request)
+    reply = (
+        cluster.ask_local(operation).ExamineHost(request)
+        if cluster.is_local
+        else cluster.read(operation).Doctor(request)
+    )
     for warning in _expiring_contexts(cluster):
         message, _, advice = warning.partition("; ")
         level = doctor_pb2.FINDING_LEVEL_WARNING
@@ -121,12 +128,12 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
     if everything:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
-    asked = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
+    operation = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
     levels = Counter(level for level, _ in alike.elements())  # as listed: once for all hosts that say the same
     broken, warnings = levels[doctor_pb2.FINDING_LEVEL_ERROR], levels[doctor_pb2.FINDING_LEVEL_WARNING]
     summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
-    print(f"{summary}: {asked}{', silent: ' + names if silent else ''}.")
+    print(f"{summary}: {operation}{', silent: ' + names if silent else ''}.")
     if reply.hosts_left_out:
         print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")
 

@@ -48,18 +48,18 @@ def rotate(options: argparse.Namespace) -> int:
 
 def _update(
     options: argparse.Namespace,
-    asked: str,
+    operation: str,
     request: control_pb2.UpdateEncryptionRequest,
     done: Callable[[control_pb2.EncryptionReply], bool],
 ) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
     if request.encryption == objects_pb2.ENCRYPTION_WIREGUARD:
-        _warn_of_clash(cluster, asked)
-    reply = cluster.ask(asked).UpdateEncryption(request)
+        _warn_of_clash(cluster, operation)
+    reply = cluster.ask(operation).UpdateEncryption(request)
     if not options.detach:
         try:
-            reply = _wait(cluster, asked, reply, done, timeout_ms)
+            reply = _wait(cluster, operation, reply, done, timeout_ms)
         except KeyboardInterrupt:
             print("\nDetached. It continues; see: fairway net encryption status", file=sys.stderr)
             return EXIT_INTERRUPTED
@@ -67,17 +67,17 @@ def _update(
     return EXIT_OK
 
 
-def _warn_of_clash(cluster: Cluster, asked: str) -> None:
+def _warn_of_clash(cluster: Cluster, operation: str) -> None:
     """Not being able to list the hosts is no reason to refuse the change."""
     with contextlib.suppress(CommandFailed):
-        nodes = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).nodes
+        nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
         if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
             output.warn(f"{clash}; other hosts may no longer reach it")
 
 
 def _wait(
     cluster: Cluster,
-    asked: str,
+    operation: str,
     reply: control_pb2.EncryptionReply,
     done: Callable[[control_pb2.EncryptionReply], bool],
     timeout_ms: int,
@@ -91,15 +91,15 @@ def _wait(
             print(_sentence(said), file=sys.stderr, flush=True)
         if time.monotonic() > deadline:
             waited = words.exact_duration(timeout_ms)
-            raise CommandFailed(asked, f"not done after {waited}; it continues: {reply.summary}", EXIT_TIMED_OUT)
+            raise CommandFailed(operation, f"not done after {waited}; it continues: {reply.summary}", EXIT_TIMED_OUT)
         time.sleep(POLL_SECONDS)
-        reply = _get(cluster, asked)
+        reply = _get(cluster, operation)
     return reply
 
 
-def _get(cluster: Cluster, asked: str) -> control_pb2.EncryptionReply:
+def _get(cluster: Cluster, operation: str) -> control_pb2.EncryptionReply:
     request = control_pb2.GetEncryptionRequest()
-    return cluster.read(asked).GetEncryption(request)
+    return cluster.read(operation).GetEncryption(request)
 
 
 def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> None:

@@ -19,15 +19,15 @@ _KINDS = {word: kind for kind, word in _WORDS.items()}
 
 
 def rotate_secret(options: argparse.Namespace) -> int:
-    asked = f"rotate the secret {options.name}"
+    operation = f"rotate the secret {options.name}"
     request = control_pb2.CreateFileRequest(
         kind=_SECRET,
         name=options.name,
-        content=_content(asked, options),
+        content=_content(operation, options),
         new_version=True,
         keep_services=options.keep_services,
     )
-    reply = connect(options).ask(asked).CreateFile(request)
+    reply = connect(options).ask(operation).CreateFile(request)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":
@@ -41,24 +41,24 @@ def rotate_secret(options: argparse.Namespace) -> int:
 
 def create(options: argparse.Namespace) -> int:
     kind = _KINDS[options.command_words[0]]
-    asked = f"create the {_WORDS[kind]} {options.name}"
+    operation = f"create the {_WORDS[kind]} {options.name}"
     labels = {}
     for text in options.label:
         name, equals, value = text.partition("=")
         if not name or not equals:
-            raise CommandFailed(asked, f"--label {text!r} is not NAME=VALUE", EXIT_USAGE)
+            raise CommandFailed(operation, f"--label {text!r} is not NAME=VALUE", EXIT_USAGE)
         labels[name] = value
-    content = _content(asked, options)
+    content = _content(operation, options)
     request = control_pb2.CreateFileRequest(kind=kind, name=options.name, content=content, labels=labels)
-    reply = connect(options).ask(asked).CreateFile(request)
+    reply = connect(options).ask(operation).CreateFile(request)
     return output.print_result(options, reply.file, f"{options.name} created")
 
 
-def _content(asked: str, options: argparse.Namespace) -> bytes:
+def _content(operation: str, options: argparse.Namespace) -> bytes:
     """Checked together with the name, which may have a tenant before it."""
     file: str = options.file
     if problem := file_name_problem(options.name.rpartition("/")[2]):
-        raise CommandFailed(asked, problem, EXIT_USAGE)
+        raise CommandFailed(operation, problem, EXIT_USAGE)
     try:
         if file == "-":
             content = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
@@ -66,9 +66,9 @@ def _content(asked: str, options: argparse.Namespace) -> bytes:
             with Path(file).open("rb") as stream:
                 content = stream.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise CommandFailed(asked, f"{file}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"{file}: {error.strerror or error}") from error
     if problem := content_problem(content):
-        raise CommandFailed(asked, f"{file} {problem}", EXIT_USAGE)
+        raise CommandFailed(operation, f"{file} {problem}", EXIT_USAGE)
     return content
 
 

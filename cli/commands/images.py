@@ -53,9 +53,9 @@ def push(options: argparse.Namespace) -> int:
         return _give(options, f"push {options.what}", f"read {image.name}", image.archive(), name)
 
 
-def _give(options: argparse.Namespace, asked: str, reading: str, chunks: Iterator[bytes], name: str) -> int:
+def _give(options: argparse.Namespace, operation: str, reading: str, chunks: Iterator[bytes], name: str) -> int:
     """Sends an archive to the cluster."""
-    reply = image_archives.load(connect(options), asked, reading, chunks, name)
+    reply = image_archives.load(connect(options), operation, reading, chunks, name)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

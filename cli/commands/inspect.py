@@ -31,8 +31,8 @@ def inspect(options: argparse.Namespace) -> int:
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
     """What has this name; with an empty one all volumes, networks, policies and registries. Raises CommandFailed."""
     request = control_pb2.InspectRequest(kind=kind, name=name)
-    asked = f"inspect {kind} {name}".rstrip()
-    return cluster.read(asked).Inspect(request)
+    operation = f"inspect {kind} {name}".rstrip()
+    return cluster.read(operation).Inspect(request)
 
 
 def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:

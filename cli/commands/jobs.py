@@ -38,9 +38,9 @@ IMAGE_SERVICE = "task"
 
 def trigger(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster, asked = connect(options), f"trigger {options.service}"
+    cluster, operation = connect(options), f"trigger {options.service}"
     request = control_pb2.TriggerJobRequest(service=options.service, request_id=secrets.token_hex(13))
-    reply = cluster.ask(asked, repeatable=True).TriggerJob(request)
+    reply = cluster.ask(operation, repeatable=True).TriggerJob(request)
     name = f"{reply.service.app}/{reply.service.meta.name}"
     as_json = options.output == "json"
     if as_json:
@@ -52,21 +52,21 @@ def trigger(options: argparse.Namespace) -> int:
     live = Live(sys.stderr if as_json else sys.stdout)
     watched = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
     try:
-        for listing in watch_tasks(cluster, asked, watched, time.monotonic() + timeout_ms / 1000, LOOK_AGAIN_S):
+        for listing in watch_tasks(cluster, operation, watched, time.monotonic() + timeout_ms / 1000, LOOK_AGAIN_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
-                raise CommandFailed(asked, f"job {name} was removed meanwhile", EXIT_REMOVED)
+                raise CommandFailed(operation, f"job {name} was removed meanwhile", EXIT_REMOVED)
             line = job_line(listing.services[0], list(listing.tasks), reply.run)
             live.show(Progress((line,)))
             if line.mark == "done":
                 return EXIT_OK
             if line.mark == "failed":
-                raise CommandFailed(asked, f"{line.text}; see: fairway logs {name}", EXIT_TASKS_FAILED)
+                raise CommandFailed(operation, f"{line.text}; see: fairway logs {name}", EXIT_TASKS_FAILED)
     except WaitedTooLong:
         live.give_up()
         message = f"not done after {words.exact_duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
-        raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
+        raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(with_tenant(f"\nDetached. The run continues; see: fairway show {name}"), file=sys.stderr)
         return EXIT_INTERRUPTED
@@ -77,7 +77,7 @@ def run(options: argparse.Namespace) -> int:
     """Ends with the task's own exit status."""
     attached_run.check(options)
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
-    cluster, asked = connect(options), f"run {options.target}"
+    cluster, operation = connect(options), f"run {options.target}"
     request = control_pb2.RunOnceRequest(
         service=options.target,
         environment=given_environment("run", options.env, options.tty),
@@ -89,34 +89,34 @@ def run(options: argparse.Namespace) -> int:
         stdin=options.interactive,
     )
     if options.interactive or options.tty:
-        _require_attaching(cluster, asked)
+        _require_attaching(cluster, operation)
     if command:
         request.command.values.extend(command)
     if _is_service(cluster, options.target):
-        reply = cluster.ask(asked, repeatable=True).RunOnce(request)
+        reply = cluster.ask(operation, repeatable=True).RunOnce(request)
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:
         app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
         options.about = "image/"
-        revision = _run_image(cluster, asked, app, request)
+        revision = _run_image(cluster, operation, app, request)
     if options.detach:
         print(f"{app}/{service}")
         return EXIT_OK
     try:
-        return attached_run.attach(options, cluster, asked, app, service, revision)
+        return attached_run.attach(options, cluster, operation, app, service, revision)
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     finally:
         with contextlib.suppress(CommandFailed):  # it is removed by itself some time later
-            _remove(cluster, asked, app, service)
+            _remove(cluster, operation, app, service)
 
 
-def _require_attaching(cluster: Cluster, asked: str) -> None:
+def _require_attaching(cluster: Cluster, operation: str) -> None:
     """An older host would start the task without waiting for anybody."""
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
+    reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     if reply.cluster.feature_level < WORKLOADS_LEVEL:
         message = "not every host supports -i and -t yet: upgrade fairway on hosts with an older version"
-        raise CommandFailed(asked, message)
+        raise CommandFailed(operation, message)
 
 
 def _is_service(cluster: Cluster, target: str) -> bool:
@@ -133,7 +133,7 @@ def _is_service(cluster: Cluster, target: str) -> bool:
     return bool(found.services)
 
 
-def _run_image(cluster: Cluster, asked: str, app: str, request: control_pb2.RunOnceRequest) -> int:
+def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.RunOnceRequest) -> int:
     """Deploys an app of one job that has this image; the revision from which on it is there."""
     spec = objects_pb2.ServiceSpec(
         kind=objects_pb2.SERVICE_KIND_JOB, job=objects_pb2.Job(once=True), replicas=1, networks=["default"]
@@ -152,20 +152,20 @@ def _run_image(cluster: Cluster, asked: str, app: str, request: control_pb2.RunO
         pull_for(cluster, [spec], sys.stderr, required=True)
     except CommandFailed as failure:
         if failure.exit_code == EXIT_FAILED:  # there is no such image, or its registry does not answer
-            raise CommandFailed(asked, str(failure), EXIT_NOT_STARTED) from failure
+            raise CommandFailed(operation, str(failure), EXIT_NOT_STARTED) from failure
         raise
     deploy = control_pb2.DeployAppRequest(request_id=request.request_id)
     deploy.app.name = app
     deploy.app.services[IMAGE_SERVICE].CopyFrom(spec)
-    reply = cluster.ask(asked, repeatable=True).DeployApp(deploy)
+    reply = cluster.ask(operation, repeatable=True).DeployApp(deploy)
     for warning in reply.plan.warnings:
         output.warn(warning)
     return reply.revision
 
 
-def _remove(cluster: Cluster, asked: str, app: str, service: str) -> None:
+def _remove(cluster: Cluster, operation: str, app: str, service: str) -> None:
     whole = app.startswith(APP_PREFIX) and service == IMAGE_SERVICE
-    control = cluster.ask(asked, repeatable=True)
+    control = cluster.ask(operation, repeatable=True)
     if whole:
         control.RemoveApp(control_pb2.RemoveAppRequest(app=app))
     else:

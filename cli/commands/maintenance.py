@@ -252,5 +252,5 @@ def _steer(
     cluster: Cluster, options: argparse.Namespace, verb: SteerMaintenanceRequest.Verb.ValueType, host: str = ""
 ) -> Maintenance:
     request = SteerMaintenanceRequest(run=_find(cluster, options.run_name).meta.id, verb=verb, host=host)
-    asked = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
-    return cluster.ask(asked).SteerMaintenance(request).run
+    operation = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
+    return cluster.ask(operation).SteerMaintenance(request).run

@@ -42,14 +42,14 @@ def metrics(options: argparse.Namespace) -> int:
 
 
 def _configuration(options: argparse.Namespace) -> str:
-    asked = "print the Prometheus configuration"
-    reply = connect(options).read(asked).GetCluster(control_pb2.GetClusterRequest())
+    operation = "print the Prometheus configuration"
+    reply = connect(options).read(operation).GetCluster(control_pb2.GetClusterRequest())
     nodes = sorted(reply.nodes, key=lambda node: node.meta.name)
     serving = [node for node in nodes if node.description.metrics_port.number]
     voters = [node for node in serving if node.role == objects.NODE_ROLE_VOTER]
     why = "runs a release before 0.6, or its [metrics] port is 0 or taken; see `fairway doctor`"
     if not voters:
-        raise CommandFailed(asked, f"no voter serves metrics: each {why}")
+        raise CommandFailed(operation, f"no voter serves metrics: each {why}")
     if others := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
         more = f" (and {len(others) - 1} more)" if others[1:] else ""
         output.warn(f"host {others[0]}{more} serves no metrics: it {why}")

@@ -24,31 +24,33 @@ COMPOSE_FILE = "compose.yaml"
 
 
 def swarm(options: argparse.Namespace) -> int:
-    asked = "import the Swarm"
-    found = swarm_services.Swarm.read(Docker(options.docker_host, asked))
+    operation = "import the Swarm"
+    found = swarm_services.Swarm.read(Docker(options.docker_host, operation))
     if found is None:
         raise CommandFailed(
-            asked, "this host is not a Swarm manager; run this command on one (`docker node ls` lists them)"
+            operation, "this host is not a Swarm manager; run this command on one (`docker node ls` lists them)"
         )
-    return _write(options, asked, swarm_services.apps_of(found, options.digests), options.stacks, found.info["Name"])
+    return _write(
+        options, operation, swarm_services.apps_of(found, options.digests), options.stacks, found.info["Name"]
+    )
 
 
 def compose(options: argparse.Namespace) -> int:
-    asked = "import Compose projects"
-    host = containers.Host.read(Docker(options.docker_host, asked))
-    return _write(options, asked, containers.apps_of(host, options.digests), options.projects, host.name)
+    operation = "import Compose projects"
+    host = containers.Host.read(Docker(options.docker_host, operation))
+    return _write(options, operation, containers.apps_of(host, options.digests), options.projects, host.name)
 
 
-def _write(options: argparse.Namespace, asked: str, apps: list[App], wanted: Sequence[str], where: str) -> int:
+def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted: Sequence[str], where: str) -> int:
     known = {app.name: app for app in apps}
     for name in wanted:
         if name_of(name) not in known:
             raise CommandFailed(
-                asked, f"there is no {name} on {where}; there is {', '.join(known) or 'nothing that runs'}"
+                operation, f"there is no {name} on {where}; there is {', '.join(known) or 'nothing that runs'}"
             )
     chosen = [known[name_of(name)] for name in dict.fromkeys(wanted)] if wanted else apps
     if not chosen:
-        raise CommandFailed(asked, f"found nothing to import on {where}")
+        raise CommandFailed(operation, f"found nothing to import on {where}")
     contents = {app.name: _files(app, where, options.with_secrets) for app in chosen}
     folder = Path(options.to)
     if not options.force:
@@ -58,7 +60,8 @@ def _write(options: argparse.Namespace, asked: str, apps: list[App], wanted: Seq
         if there:
             more = f" and {words.plural(len(there) - 1, 'other file')}" if len(there) > 1 else ""
             raise CommandFailed(
-                asked, f"{there[0]}{more} would be overwritten; use --force to allow this, or --to for another folder"
+                operation,
+                f"{there[0]}{more} would be overwritten; use --force to allow this, or --to for another folder",
             )
     rows, report = [], []
     for app in chosen:
@@ -66,7 +69,7 @@ def _write(options: argparse.Namespace, asked: str, apps: list[App], wanted: Seq
         try:
             _save(place, contents[app.name])
         except OSError as error:
-            raise CommandFailed(asked, f"{error.filename or place}: {error.strerror or error}") from error
+            raise CommandFailed(operation, f"{error.filename or place}: {error.strerror or error}") from error
         _check(app, place)
         counts = (str(len(each)) for each in (app.services, app.copies, app.notes))
         rows.append((app.name, *counts, str(place / move_plan.FILE)))

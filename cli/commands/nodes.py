@@ -39,9 +39,9 @@ def ls(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def all_nodes(cluster: Cluster, asked: str) -> list[control_pb2.NodeView]:
+def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
     """By name."""
-    replies = pages(cluster.read(asked).ListNodes, control_pb2.ListNodesRequest(), NODES_PER_PAGE)
+    replies = pages(cluster.read(operation).ListNodes, control_pb2.ListNodesRequest(), NODES_PER_PAGE)
     return sorted((view for reply in replies for view in reply.nodes), key=lambda view: view.node.meta.name)
 
 
@@ -279,12 +279,14 @@ def label(options: argparse.Namespace) -> int:
 
 
 def public_address(options: argparse.Namespace) -> int:
-    cluster, asked = connect(options, all_tenants=True), f"set the public address of {options.node}"
-    require_level(cluster, asked, SITES_LEVEL, "public addresses")
+    cluster, operation = connect(options, all_tenants=True), f"set the public address of {options.node}"
+    require_level(cluster, operation, SITES_LEVEL, "public addresses")
     address = "" if options.address == "none" else options.address
     request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)
-    node = cluster.ask(asked, repeatable=True).UpdateNode(request).node
-    if address and not is_stretched(cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster):
+    node = cluster.ask(operation, repeatable=True).UpdateNode(request).node
+    if address and not is_stretched(
+        cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster
+    ):
         output.warn("zones keep using private addresses until every voter has a public one")
     return _changed(
         options, node, f"has the public address {public_place(node)}" if address else "has no public address"
@@ -316,14 +318,14 @@ def _changed(options: argparse.Namespace, node: objects_pb2.Node, words_: str) -
     return EXIT_OK
 
 
-def _list(cluster: Cluster, asked: str, node: str) -> list[control_pb2.NodeView]:
+def _list(cluster: Cluster, operation: str, node: str) -> list[control_pb2.NodeView]:
     request = control_pb2.ListNodesRequest(node=node)
-    reply = cluster.read(asked).ListNodes(request)
+    reply = cluster.read(operation).ListNodes(request)
     return list(reply.nodes)
 
 
-def _one(cluster: Cluster, asked: str, node: str) -> control_pb2.NodeView:
-    found = _list(cluster, asked, node)
+def _one(cluster: Cluster, operation: str, node: str) -> control_pb2.NodeView:
+    found = _list(cluster, operation, node)
     if len(found) != 1:
-        raise CommandFailed(asked, "there is no such node; see: fairway node ls")
+        raise CommandFailed(operation, "there is no such node; see: fairway node ls")
     return found[0]

@@ -26,22 +26,24 @@ _ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "
 
 def create(options: argparse.Namespace) -> int:
     row = WORDS[options.command_words[-2]]
-    asked, form = f"create {row.word} {options.name}", form_of(row.form)
+    operation, form = f"create {row.word} {options.name}", form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
     piped = [each.key for each in form.fields if isinstance(each.kind, Sealed) and given[each.key] in ("-", ["-"])]
     if len(piped) > 1:
-        raise CommandFailed(asked, f"only one of --{' and --'.join(piped)} can be read from standard input", EXIT_USAGE)
+        raise CommandFailed(
+            operation, f"only one of --{' and --'.join(piped)} can be read from standard input", EXIT_USAGE
+        )
     for key in piped:
         given[key] = sys.stdin.read(STDIN_BYTES_MAX)
     request, findings = control_pb2.CreateObjectRequest(), Findings()
     made = getattr(request.object, row.plural).add()
     form.read({key: value for key, value in given.items() if value}, made, At(findings))
     if problems := findings.problems or form.problems(made):
-        raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
+        raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     cluster = connect(options)
     if level := form.level(made):
-        require_level(cluster, asked, level, "these options")
-    reply = cluster.ask(asked).CreateObject(request)
+        require_level(cluster, operation, level, "these options")
+    reply = cluster.ask(operation).CreateObject(request)
     if warning := form.warning(made):
         output.warn(warning)
     return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)

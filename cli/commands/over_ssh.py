@@ -32,20 +32,22 @@ def init(options: argparse.Namespace) -> int:
             raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
         return init_here(options)
     request, url = initialise_request(options), installing.url_of(options.host)
-    asked = f"make a cluster on {options.host}"
+    operation = f"make a cluster on {options.host}"
     if not options.no_context:
         contexts.check_name(options.name)
     installing.install(url, installing.source_of(options.source, options.repository_key))
     with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
-        cluster_id = _cluster_of(host, asked).cluster_id
+        cluster_id = _cluster_of(host, operation).cluster_id
         created = not cluster_id
         if created:
             reply = make_cluster(host, request)
             cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
         else:
-            name = host.read(asked).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
+            name = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
             if name != options.name:
-                raise CommandFailed(asked, f"it is in the cluster {name}; for a context of that one, add --name {name}")
+                raise CommandFailed(
+                    operation, f"it is in the cluster {name}; for a context of that one, add --name {name}"
+                )
             context = "" if options.no_context else _context_of(host, name, cluster_id)
     text = f"The cluster {options.name} is up on {options.host}."
     if not created:
@@ -56,9 +58,9 @@ def init(options: argparse.Namespace) -> int:
     return output.print_result(options, {"cluster_id": cluster_id, "context": context, "created": created}, text)
 
 
-def _cluster_of(host: Cluster, asked: str) -> control_pb2.LocalStatusReply:
+def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
     """Its status; empty unless it is a member."""
-    status = host.ask_local(asked).Status(control_pb2.LocalStatusRequest())
+    status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
     return status if status.phase in ("member", "starting") else control_pb2.LocalStatusReply()
 
 
@@ -114,33 +116,33 @@ def add(options: argparse.Namespace) -> int:
 
 
 def _join(
-    cluster: Cluster, host: Cluster, asked: str, template: control_pb2.JoinClusterRequest, role: str | None
+    cluster: Cluster, host: Cluster, operation: str, template: control_pb2.JoinClusterRequest, role: str | None
 ) -> tuple[str, str]:
     """Returns the node's ID, and its role if it joined now."""
-    state, status = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()), _cluster_of(host, asked)
+    state, status = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()), _cluster_of(host, operation)
     if status.cluster_id:
         if status.cluster_id != state.cluster.meta.id:
-            raise CommandFailed(asked, "it is in another cluster; run 'fairway leave' on it first")
+            raise CommandFailed(operation, "it is in another cluster; run 'fairway leave' on it first")
         if all(node.meta.id != status.node_id for node in state.nodes):
-            raise CommandFailed(asked, "it was removed from this cluster; run 'fairway leave --force' on it first")
+            raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
         return status.node_id, ""
     voters = [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
     role = role or ("voter" if len(voters) < VOTERS_BY_DEFAULT_MAX else "worker")
     up = [node for node in voters if node.meta.id in state.voters and node.state != objects_pb2.NODE_STATE_DOWN]
     addresses = join_addresses(state, sorted(up, key=lambda node: node.meta.id != state.leader_id))
     if not addresses:
-        raise CommandFailed(asked, "no voter has an address that new hosts reach; use 'fairway join' on the host")
+        raise CommandFailed(operation, "no voter has an address that new hosts reach; use 'fairway join' on the host")
     require_public_addresses(host, template.public_address)
     warn_about_host(host)
     wanted = control_pb2.CreateTokenRequest(role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1)
-    token = cluster.ask(asked).CreateToken(wanted)
+    token = cluster.ask(operation).CreateToken(wanted)
     request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
     request.MergeFrom(template)
     try:
-        reply = host.ask_local(asked).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
+        reply = host.ask_local(operation).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
     except CommandFailed:
         with contextlib.suppress(CommandFailed):  # it expires soon in any case
-            cluster.ask(asked).RevokeToken(control_pb2.RevokeTokenRequest(token=token.token.meta.id))
+            cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=token.token.meta.id))
         raise
     for warning in reply.warnings:
         output.warn(warning)

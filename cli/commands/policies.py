@@ -27,25 +27,25 @@ _VERBS = {_Action.UNCHANGED: "unchanged", _Action.CREATE: "created", _Action.UPD
 
 
 def apply(options: argparse.Namespace) -> int:
-    asked = f"apply the policies of {options.file}"
+    operation = f"apply the policies of {options.file}"
     try:
         data = sys.stdin.buffer.read(_FILE_BYTES_MAX + 1) if options.file == "-" else Path(options.file).read_bytes()
         policies = policy_file.parse(data, options.file)
     except OSError as error:
-        raise CommandFailed(asked, error.strerror or str(error)) from error
+        raise CommandFailed(operation, error.strerror or str(error)) from error
     except ComposeRefused as error:
         raise CommandFailed("", str(error)) from error
     request = control_pb2.ApplyPoliciesRequest(policies=policies, plan_only=options.check)
     cluster = connect(options)
     if any(map(names_regions, policies)):
-        require_level(cluster, asked, SITES_LEVEL, "policies for other regions")
+        require_level(cluster, operation, SITES_LEVEL, "policies for other regions")
     try:
-        reply = cluster.ask(asked).ApplyPolicies(request)
+        reply = cluster.ask(operation).ApplyPolicies(request)
     except CommandFailed as failure:
         if not (path := refused_key(failure.__cause__)):
             raise
         line = policy_file.place_of(data, options.file, path).line
-        raise CommandFailed(asked, f"{options.file}:{line}: {failure.message}", failure.exit_code) from failure
+        raise CommandFailed(operation, f"{options.file}:{line}: {failure.message}", failure.exit_code) from failure
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

@@ -112,5 +112,5 @@ def _status(cluster: Cluster) -> control_pb2.RebalanceReply:
     return _call(cluster, "look at rebalancing", control_pb2.RebalanceRequest(status_only=True))
 
 
-def _call(cluster: Cluster, asked: str, request: control_pb2.RebalanceRequest) -> control_pb2.RebalanceReply:
-    return cluster.ask(asked, repeatable=not request.target).Rebalance(request)
+def _call(cluster: Cluster, operation: str, request: control_pb2.RebalanceRequest) -> control_pb2.RebalanceReply:
+    return cluster.ask(operation, repeatable=not request.target).Rebalance(request)

@@ -24,10 +24,10 @@ _JOIN = "join the region"
 
 
 def invite(options: argparse.Namespace) -> int:
-    asked, request = "invite a region", api.InviteRegionRequest(terms=_terms(options))
+    operation, request = "invite a region", api.InviteRegionRequest(terms=_terms(options))
     if options.valid is not None:
         request.valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
-    reply = _admin(options, asked).ask(asked).InviteRegion(request)
+    reply = _admin(options, operation).ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
         until = words.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
@@ -87,23 +87,26 @@ def show(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    asked, addresses = f"update region {options.name}", [parse_address("--address", each) for each in options.address]
+    operation, addresses = (
+        f"update region {options.name}",
+        [parse_address("--address", each) for each in options.address],
+    )
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
-    region = _admin(options, asked).ask(asked, repeatable=True).UpdateRegion(request).region
+    region = _admin(options, operation).ask(operation, repeatable=True).UpdateRegion(request).region
     places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
     return output.print_result(options, _plain(region), f"Region {options.name} is tried at {places}.")
 
 
 def remove(options: argparse.Namespace) -> int:
-    asked = f"remove region {options.name}"
-    reply = _admin(options, asked).ask(asked).RemoveRegion(api.RemoveRegionRequest(name=options.name))
+    operation = f"remove region {options.name}"
+    reply = _admin(options, operation).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
     text = f"Removed region {options.name}."
     if reply.region.state != Region.STATE_REFUSING:
         text += f" Also run this there: fairway region rm {reply.own_name}"
     return output.print_result(options, _plain(reply.region), text)
 
 
-def _admin(options: argparse.Namespace, asked: str) -> Cluster:
+def _admin(options: argparse.Namespace, operation: str) -> Cluster:
     cluster = connect(options)
     cluster.tenant = ""
     return cluster

@@ -25,27 +25,27 @@ _OPPOSITES = (
 
 
 def login(options: argparse.Namespace) -> int:
-    asked = f"log in to {options.registry}"
+    operation = f"log in to {options.registry}"
     if not options.user:
         if options.password_stdin or not sys.stdin.isatty():
-            raise CommandFailed(asked, "specify the user: --user NAME", EXIT_USAGE)
+            raise CommandFailed(operation, "specify the user: --user NAME", EXIT_USAGE)
         options.user = input(f"User at {options.registry}: ").strip()
-    password = _password(asked, options)
+    password = _password(operation, options)
     request = control_pb2.UpdateRegistryRequest(
         registry=options.registry, login=control_pb2.Login(user=options.user, password=password)
     )
-    return _update(options, asked, request, f"{options.user} is logged in to {options.registry}")
+    return _update(options, operation, request, f"{options.user} is logged in to {options.registry}")
 
 
-def _password(asked: str, options: argparse.Namespace) -> bytes:
+def _password(operation: str, options: argparse.Namespace) -> bytes:
     if options.password_stdin:
         found = sys.stdin.buffer.read(FILE_BYTES_MAX).rstrip(b"\r\n")
     elif sys.stdin.isatty():
         found = getpass.getpass(f"Password of {options.user} at {options.registry}: ").encode(errors="surrogateescape")
     else:
-        raise CommandFailed(asked, "the password is read from a terminal, or with --password-stdin", EXIT_USAGE)
+        raise CommandFailed(operation, "the password is read from a terminal, or with --password-stdin", EXIT_USAGE)
     if not found:
-        raise CommandFailed(asked, "the password is empty", EXIT_USAGE)
+        raise CommandFailed(operation, "the password is empty", EXIT_USAGE)
     return found
 
 
@@ -55,16 +55,16 @@ def logout(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    asked = f"set registry {options.registry}"
+    operation = f"set registry {options.registry}"
     for one, other in _OPPOSITES:
         if getattr(options, one) and getattr(options, other):
             words = [f"--{name.replace('_', '-')}" for name in (one, other)]
-            raise CommandFailed(asked, f"{words[0]} and {words[1]} cannot be combined", EXIT_USAGE)
+            raise CommandFailed(operation, f"{words[0]} and {words[1]} cannot be combined", EXIT_USAGE)
     request = control_pb2.UpdateRegistryRequest(registry=options.registry)
     if options.insecure or options.secure:
         request.insecure = options.insecure
     if options.ca or options.no_ca:
-        request.ca_pem = _text(asked, options.ca) if options.ca else ""
+        request.ca_pem = _text(operation, options.ca) if options.ca else ""
     if options.mirror or options.no_mirrors:
         request.mirrors.SetInParent()
         request.mirrors.mirrors.extend(options.mirror)
@@ -72,30 +72,30 @@ def update(options: argparse.Namespace) -> int:
         request.credential_helper = options.credential_helper
     if options.allow_internal or options.no_allow_internal:
         request.allow_internal = options.allow_internal
-    return _update(options, asked, request, f"Set registry {options.registry}")
+    return _update(options, operation, request, f"Set registry {options.registry}")
 
 
-def _text(asked: str, path: str) -> str:
+def _text(operation: str, path: str) -> str:
     try:
         with Path(path).open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise CommandFailed(asked, f"{path}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"{path}: {error.strerror or error}") from error
     if len(data) > FILE_BYTES_MAX:
-        raise CommandFailed(asked, f"{path} is larger than {FILE_BYTES_MAX} bytes", EXIT_USAGE)
+        raise CommandFailed(operation, f"{path} is larger than {FILE_BYTES_MAX} bytes", EXIT_USAGE)
     return data.decode(errors="replace")
 
 
-def _update(options: argparse.Namespace, asked: str, request: control_pb2.UpdateRegistryRequest, done: str) -> int:
+def _update(options: argparse.Namespace, operation: str, request: control_pb2.UpdateRegistryRequest, done: str) -> int:
     try:
         check_update(request)
     except ValueError as error:
-        raise CommandFailed(asked, str(error)) from error
-    reply = connect(options).ask(asked).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
+        raise CommandFailed(operation, str(error)) from error
+    reply = connect(options).ask(operation).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
     if request.credential_helper and not reply.registry.credential_helper:
-        raise CommandFailed(asked, "the leader's version has no credential helpers: upgrade all hosts first")
+        raise CommandFailed(operation, "the leader's version has no credential helpers: upgrade all hosts first")
     if request.allow_internal and not reply.registry.allow_internal:
-        raise CommandFailed(asked, "the leader's version has no --allow-internal: upgrade all hosts first")
+        raise CommandFailed(operation, "the leader's version has no --allow-internal: upgrade all hosts first")
     return output.print_result(options, reply.registry, done)
 
 

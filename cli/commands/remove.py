@@ -92,14 +92,14 @@ def _not_an_app(cluster: Cluster, name: str) -> str:
     return f"there is no app {name!r}; did you mean its service? {' or '.join(f'fairway rm {each}' for each in found)}"
 
 
-def _is_another_project(cluster: Cluster, asked: str, project: Project) -> bool:
+def _is_another_project(cluster: Cluster, operation: str, project: Project) -> bool:
     """Whether the app was deployed from elsewhere: what a deploy of this project would ask about."""
     request = control_pb2.DeployAppRequest(origin=origin_of(project.folder, project.named))
     request.app.name, request.app.tenant = project.spec.name, project.spec.tenant
     for name, spec in project.spec.services.items():  # no more is needed, and the rest might be refused
         request.app.services[name].container.image = spec.container.image
     try:
-        reply = cluster.read(asked).PlanApp(request)
+        reply = cluster.read(operation).PlanApp(request)
     except CommandFailed as failure:
         if failure.exit_code != EXIT_FAILED:
             raise
@@ -112,12 +112,12 @@ def down(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     project = read_project(options)
     spec = project.spec
-    cluster, asked, started = connect(options), f"remove {spec.name}", time.monotonic()
-    there = [view.service.meta.name for view in list_services(cluster, asked, spec.name)]
-    if there and (not set(there) & set(spec.services) or _is_another_project(cluster, asked, project)):
+    cluster, operation, started = connect(options), f"remove {spec.name}", time.monotonic()
+    there = [view.service.meta.name for view in list_services(cluster, operation, spec.name)]
+    if there and (not set(there) & set(spec.services) or _is_another_project(cluster, operation, project)):
         message = f"this app, with {', '.join(there)}, is another project's; `fairway rm {spec.name}` removes it"
-        raise CommandFailed(asked, message, EXIT_OTHER_PROJECT)
-    left = _volumes_left(cluster, asked, spec) if options.volumes and not there else []
+        raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
+    left = _volumes_left(cluster, operation, spec) if options.volumes and not there else []
     removed = _remove_app(cluster, spec.name, options.volumes) if there or left else []
     as_json = options.output == "json"
     if as_json:
@@ -131,7 +131,7 @@ def down(options: argparse.Namespace) -> int:
     deadline_s = started + timeout_ms / 1000
     try:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
-        for listing in watch_tasks(cluster, asked, tasks, deadline_s) if removed else ():
+        for listing in watch_tasks(cluster, operation, tasks, deadline_s) if removed else ():
             if not listing.services and not listing.tasks:
                 break
         while options.volumes and _deletes_volumes(cluster, spec.name):
@@ -140,7 +140,7 @@ def down(options: argparse.Namespace) -> int:
             time.sleep(VOLUMES_LOOK_S)
     except WaitedTooLong:
         message = f"not done after {words.exact_duration(timeout_ms)}; it continues: fairway ps {spec.name}"
-        raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
+        raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(
             with_tenant(f"\nDetached. The removal continues; to watch it, run: fairway ps {spec.name}"), file=sys.stderr
@@ -151,7 +151,7 @@ def down(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _volumes_left(cluster: Cluster, asked: str, spec: control_pb2.AppSpec) -> list[str]:
+def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec) -> list[str]:
     """Names of the volumes of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
     left = [each for each in volumes if each.app == spec.name and not each.kept_until_unix_ms]
@@ -160,7 +160,7 @@ def _volumes_left(cluster: Cluster, asked: str, spec: control_pb2.AppSpec) -> li
         message = (
             f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
         )
-        raise CommandFailed(asked, message, EXIT_OTHER_PROJECT)
+        raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
     return names
 
 

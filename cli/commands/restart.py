@@ -30,9 +30,9 @@ def restart(options: argparse.Namespace) -> int:
     as_json = options.output == "json"
     restarted = []
     for target in targets:
-        asked = f"restart {target}"
+        operation = f"restart {target}"
         request = control_pb2.RestartRequest(target=target, request_id=secrets.token_hex(16))
-        reply = cluster.ask(asked, repeatable=True).RestartTasks(request)
+        reply = cluster.ask(operation, repeatable=True).RestartTasks(request)
         restarted.append(reply.service)
         if not as_json:
             print(reply.message)
@@ -40,7 +40,7 @@ def restart(options: argparse.Namespace) -> int:
             output.print_json(output.plain(reply.service))
         if options.detach:
             continue
-        code = _follow(cluster, asked, reply, timeout_ms, Live(sys.stderr if as_json else sys.stdout))
+        code = _follow(cluster, operation, reply, timeout_ms, Live(sys.stderr if as_json else sys.stdout))
         if code != EXIT_OK:
             return code
     if as_json and len(targets) > 1:
@@ -61,25 +61,25 @@ def _services_of_apps(cluster: Cluster, targets: Sequence[str]) -> list[str]:
     return found
 
 
-def _follow(cluster: Cluster, asked: str, reply: control_pb2.RestartReply, timeout_ms: int, live: Live) -> int:
+def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, live: Live) -> int:
     service = reply.service
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     if not reply.task_name:
         names = frozenset({service.meta.name})
-        following = Following(asked, tasks, reply.revision, names, names)
+        following = Following(operation, tasks, reply.revision, names, names)
         return following.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
     started = time.monotonic()
     try:
-        for listing in watch_tasks(cluster, asked, tasks, started + timeout_ms / 1000):
+        for listing in watch_tasks(cluster, operation, tasks, started + timeout_ms / 1000):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
-                raise CommandFailed(asked, f"{service.app}/{service.meta.name} was removed meanwhile", EXIT_REMOVED)
+                raise CommandFailed(operation, f"{service.app}/{service.meta.name} was removed meanwhile", EXIT_REMOVED)
             if _runs(listing, reply.task_name):
                 print(f"Restarted in {time.monotonic() - started:.1f}s.", file=live.stream)
                 return EXIT_OK
     except WaitedTooLong:
-        raise CommandFailed(asked, f"not done in time; see: fairway ps {service.app}", EXIT_TIMED_OUT) from None
+        raise CommandFailed(operation, f"not done in time; see: fairway ps {service.app}", EXIT_TIMED_OUT) from None
     raise AssertionError("a watch goes on until its time is over")
 
 

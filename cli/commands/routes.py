@@ -65,8 +65,8 @@ def test(options: argparse.Namespace) -> int:
         if not (why := mismatch(view.route, request)):
             to_https = view.tls and url.scheme == "http" and not view.route.allow_http
             taken, outcome = view, "redirect 308 to HTTPS" if to_https else _action(view)
-            asked = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
-            if not to_https and (rule := redirect_of(view.route, asked)):
+            operation = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
+            if not to_https and (rule := redirect_of(view.route, operation)):
                 outcome = f"redirect to {rule.replacement}, since the URL matches {rule.pattern}"
             break
         skipped.append({"route": view.name, "reason": why})
@@ -116,8 +116,8 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def retry(options: argparse.Namespace) -> int:
-    cluster, asked = connect(options), f"order the certificate for {options.hostname}"
-    reply = cluster.ask(asked).RetryCertificate(
+    cluster, operation = connect(options), f"order the certificate for {options.hostname}"
+    reply = cluster.ask(operation).RetryCertificate(
         http.RetryCertificateRequest(host=options.hostname, force=options.force)
     )
     text = f"Ordering a certificate for {options.hostname}; `fairway route ls` shows the result."
@@ -125,27 +125,29 @@ def retry(options: argparse.Namespace) -> int:
 
 
 def ca(options: argparse.Namespace) -> int:
-    cluster, asked = connect(options), "read the CA for routes"
+    cluster, operation = connect(options), "read the CA for routes"
     stored = fetch(cluster, "cluster", "").clusters[0]
     if stored.feature_level < ACCESS_LEVEL:
         reply = RouteCaReply(current=RouteCa(certificate_pem=stored.ca_certificate_pem.decode(), is_cluster_ca=True))
     else:
-        reply = cluster.read(asked).GetRouteCa(GetRouteCaRequest())
+        reply = cluster.read(operation).GetRouteCa(GetRouteCaRequest())
     return output.print_result(options, reply, (reply.current.certificate_pem + reply.next.certificate_pem).rstrip())
 
 
 def rotate_ca(options: argparse.Namespace) -> int:
-    asked, request = "rotate the CA for routes", RotateRouteCaRequest
+    operation, request = "rotate the CA for routes", RotateRouteCaRequest
     prepares = bool(options.domain or options.any_domain or options.now)
     if prepares + options.finish + options.cancel > 1:
-        raise CommandFailed(asked, "--finish and --cancel take no other option", EXIT_USAGE)
+        raise CommandFailed(operation, "--finish and --cancel take no other option", EXIT_USAGE)
     if options.domain and options.any_domain:
-        raise CommandFailed(asked, "--domain and --any-domain exclude each other", EXIT_USAGE)
+        raise CommandFailed(operation, "--domain and --any-domain exclude each other", EXIT_USAGE)
     cluster = connect(options)
     step = request.STEP_FINISH if options.finish else request.STEP_CANCEL if options.cancel else request.STEP_PREPARE
-    reply = cluster.ask(asked).RotateRouteCa(request(step=step, domains=options.domain, any_domain=options.any_domain))
+    reply = cluster.ask(operation).RotateRouteCa(
+        request(step=step, domains=options.domain, any_domain=options.any_domain)
+    )
     if options.now:
-        reply = cluster.ask(asked).RotateRouteCa(request(step=request.STEP_FINISH))
+        reply = cluster.ask(operation).RotateRouteCa(request(step=request.STEP_FINISH))
     if reply.HasField("next"):
         text = (
             f"Prepared a CA for {', '.join(reply.next.domains) or 'any domain'}. `fairway route ca` prints it with the "

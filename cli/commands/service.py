@@ -113,8 +113,8 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
     timeout_ms = option_duration_ms("--timeout", options.timeout) if done else 0
     cluster = connect(options)
     action = _Request.Action.Name(request.action).lower().replace("roll_back", "rollback")
-    asked = f"{action} {request.service}"
-    reply = cluster.ask(asked).SteerRollout(request)
+    operation = f"{action} {request.service}"
+    reply = cluster.ask(operation).SteerRollout(request)
     service = reply.service
     as_json = options.output == "json"
     if as_json:
@@ -128,7 +128,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     going_back = request.action in (_Request.ROLL_BACK, _Request.ABORT)
     following = Following(
-        asked, tasks, reply.revision, frozenset() if going_back else {service.meta.name}, {service.meta.name}
+        operation, tasks, reply.revision, frozenset() if going_back else {service.meta.name}, {service.meta.name}
     )
     return following.follow(
         cluster, timeout_ms, Live(sys.stderr if as_json else sys.stdout), f"{done} {service.app}/{service.meta.name}"

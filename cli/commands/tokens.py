@@ -20,7 +20,7 @@ from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
 from spec.http.service import INGRESS_LABEL
 
-_ASKED = "create a token"
+_OPERATION = "create a token"
 _VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
 ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
@@ -28,25 +28,25 @@ ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_W
 def create(options: argparse.Namespace) -> int:
     request = _request(options)
     if not options.cloud_init and (options.address or options.package is not None):
-        raise CommandFailed(_ASKED, "--address and --package are options of --cloud-init", EXIT_USAGE)
+        raise CommandFailed(_OPERATION, "--address and --package are options of --cloud-init", EXIT_USAGE)
     if options.replace and (options.role or options.uses or options.remove_after or options.cloud_init):
         clash = "--replace cannot be combined with --role, --uses, --remove-after or --cloud-init"
-        raise CommandFailed(_ASKED, clash, EXIT_USAGE)
+        raise CommandFailed(_OPERATION, clash, EXIT_USAGE)
     if problem := entries_error(options.address):
         raise CommandFailed("--address", problem, EXIT_USAGE)
     install = [] if options.package is None else install_steps(options.package)
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
-        require_level(cluster, _ASKED, COMPOSE_LEVEL, "--strict, --uses and --label")
+        require_level(cluster, _OPERATION, COMPOSE_LEVEL, "--strict, --uses and --label")
     if request.remove_after_ms:
-        require_level(cluster, _ASKED, SITES_LEVEL, "tokens with --remove-after")
+        require_level(cluster, _OPERATION, SITES_LEVEL, "tokens with --remove-after")
     if request.replace:
-        require_level(cluster, _ASKED, RECOVERY_LEVEL, "tokens with --replace")
+        require_level(cluster, _OPERATION, RECOVERY_LEVEL, "tokens with --replace")
     addresses, public = options.address, False
     if options.cloud_init:
-        about = cluster.read(_ASKED).GetCluster(control_pb2.GetClusterRequest())
+        about = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
         addresses, public = addresses or _voter_addresses(about), _needs_public_address(about, request)
-    reply = cluster.ask(_ASKED).CreateToken(request)
+    reply = cluster.ask(_OPERATION).CreateToken(request)
     _warn(options, reply.token)
     printed = {}
     if options.cloud_init:
@@ -92,7 +92,7 @@ def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_p
     public = request.role == objects_pb2.NODE_ROLE_VOTER and any(zone_of(node) != zone for node in voters)
     if not zone and (public or all(map(zone_of, reply.nodes))):
         problem = f"the cluster has several sites, so new hosts need a zone: add --label {ZONE_LABEL}=NAME"
-        raise CommandFailed(_ASKED, problem, EXIT_USAGE)
+        raise CommandFailed(_OPERATION, problem, EXIT_USAGE)
     return public
 
 
@@ -100,7 +100,7 @@ def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
     voters = sorted((node for node in reply.nodes if node.meta.id in reply.voters), key=lambda node: node.meta.name)
     addresses = join_addresses(reply, voters)
     if not addresses:
-        raise CommandFailed(_ASKED, "no voter has an address that new hosts reach; give one with --address")
+        raise CommandFailed(_OPERATION, "no voter has an address that new hosts reach; give one with --address")
     return addresses
 
 

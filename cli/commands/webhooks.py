@@ -16,10 +16,10 @@ TIMEOUT_S = 60.0  # more than the leader gives a mail server
 
 
 def send_test(options: argparse.Namespace) -> int:
-    cluster, asked = connect(options), "test the receivers of alerts"
-    require_level(cluster, asked, MONITORING_LEVEL, "alerts")
+    cluster, operation = connect(options), "test the receivers of alerts"
+    require_level(cluster, operation, MONITORING_LEVEL, "alerts")
     request = webhooks_pb2.TestWebhooksRequest(names=options.names)
-    results = cluster.call(asked, lambda control: control.TestWebhooks(request, timeout=TIMEOUT_S)).results
+    results = cluster.call(operation, lambda control: control.TestWebhooks(request, timeout=TIMEOUT_S)).results
     if options.output == "json":
         output.print_items(results)
     else:

@@ -53,8 +53,8 @@ class Answer:
 
 
 class ExchangeRefused(CommandFailed):
-    def __init__(self, asked: str, reply: ExchangeReply) -> None:
-        super().__init__(asked, reply.error)
+    def __init__(self, operation: str, reply: ExchangeReply) -> None:
+        super().__init__(operation, reply.error)
         self.reply = reply
 
 
@@ -66,15 +66,17 @@ class _Unusable(Exception):
         self.transient, self.exit_code = transient, exit_code
 
 
-def redeem(asked: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
+def redeem(operation: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
     """A certificate for `key` and the ticket's account."""
     request_pem = keys.certificate_request_pem(key)
     masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
     proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
-    return exchange(asked, ticket, ExchangeRequest(certificate_request_pem=request_pem, account=proof), patient=patient)
+    return exchange(
+        operation, ticket, ExchangeRequest(certificate_request_pem=request_pem, account=proof), patient=patient
+    )
 
 
-def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: bool = True) -> Answer:
+def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patient: bool = True) -> Answer:
     """Asks the ticket's addresses in turn, and if `patient` again while the cluster is busy or electing. The request
     may arrive more than once. Raises CommandFailed."""
     until_s = time.monotonic() + RETRY_SECONDS_MAX * patient
@@ -90,12 +92,12 @@ def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: b
                 failures[place] = failure
                 continue
             if reply.error:
-                raise ExchangeRefused(asked, reply)
+                raise ExchangeRefused(operation, reply)
             return Answer(reply, _api_addresses(address, ticket, reply.credential.voters))
         if time.monotonic() >= until_s or not any(each.transient for each in failures.values()):
             reasons = "; ".join(f"{place} {failure}" for place, failure in failures.items())
             exit_code = max((each.exit_code for each in failures.values()), default=EXIT_FAILED)
-            raise CommandFailed(asked, reasons or "no address is known", exit_code)
+            raise CommandFailed(operation, reasons or "no address is known", exit_code)
         time.sleep(RETRY_PAUSE_SECONDS * random.SystemRandom().uniform(0.5, 1.5))
 
 

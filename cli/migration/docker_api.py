@@ -18,15 +18,15 @@ ANSWER_BYTES_MAX = 256 << 20
 
 
 class Docker:
-    """`url`: "unix:///path". Raises CommandFailed, which begins with `asked`."""
+    """`url`: "unix:///path". Raises CommandFailed, which begins with `operation`."""
 
-    def __init__(self, url: str, asked: str) -> None:
-        self._asked = asked
+    def __init__(self, url: str, operation: str) -> None:
+        self._asked = operation
         scheme, separator, path = url.partition("://")
         if separator and scheme != "unix":
             forward = "ssh -nNT -L /tmp/docker.sock:/var/run/docker.sock HOST"
             message = f"{url}: only unix:// is understood; for another host forward its socket (`{forward}`)"
-            raise CommandFailed(asked, message, EXIT_USAGE)
+            raise CommandFailed(operation, message, EXIT_USAGE)
         self.path = path if separator else url
 
     def get(self, path: str, **parameters: str) -> Any:

@@ -19,28 +19,28 @@ SLOW_DOWN_SECONDS = 5  # section 3.5
 INTERVAL_SECONDS_MAX = 60  # of the back-off while the provider or the cluster does not answer
 
 
-def begin(asked: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply.Device, OidcStep]:
+def begin(operation: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply.Device, OidcStep]:
     """What to show to the person, and the step that asks whether they have confirmed it."""
     verifier = secrets.token_urlsafe(32)
     challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
-    device = take_step(asked, link, OidcStep(code_challenge=challenge), key).require_done(asked).reply.device
+    device = take_step(operation, link, OidcStep(code_challenge=challenge), key).require_done(operation).reply.device
     return device, OidcStep(poll=OidcStep.Poll(device_code=device.device_code, code_verifier=verifier))
 
 
-def log_in(asked: str, link: Ticket, key: keys.PrivateKey) -> Result:
-    device, poll = begin(asked, link, key)
+def log_in(operation: str, link: Ticket, key: keys.PrivateKey) -> Result:
+    device, poll = begin(operation, link, key)
     print(f"Open {device.verification_uri_complete or device.verification_uri}", file=sys.stderr)
     print(
         f"and {'confirm' if device.verification_uri_complete else 'enter'} the code {device.user_code}", file=sys.stderr
     )
     until_s, interval_s, pause_s = time.monotonic() + device.expires_in_s, device.interval_s, device.interval_s
-    expired = problem = CommandFailed(asked, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
+    expired = problem = CommandFailed(operation, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
     while time.monotonic() < until_s:
         time.sleep(pause_s)
         try:
-            result = take_step(asked, link, poll, key)
+            result = take_step(operation, link, poll, key)
             if result.reply.outcome not in (OidcReply.OUTCOME_PENDING, OidcReply.OUTCOME_SLOW_DOWN):
-                return result.require_done(asked)
+                return result.require_done(operation)
         except CommandFailed as failure:
             if failure.exit_code != EXIT_UNREACHABLE:
                 raise

@@ -43,45 +43,47 @@ class PipelineSession(TokenSession):
             raise failure if patient else CommandFailed("", str(failure), EXIT_UNREACHABLE) from None
 
 
-def log_in(asked: str, link: Ticket, key: keys.PrivateKey, environment: Mapping[str, str], file: str = "") -> Result:
-    step = OidcStep(pipeline_token=_id_token(asked, link, environment, file))
+def log_in(
+    operation: str, link: Ticket, key: keys.PrivateKey, environment: Mapping[str, str], file: str = ""
+) -> Result:
+    step = OidcStep(pipeline_token=_id_token(operation, link, environment, file))
     for wait_s in RETRY_WAITS_SECONDS:
-        result = take_step(asked, link, step, key)
+        result = take_step(operation, link, step, key)
         if result.reply.outcome != OidcReply.OUTCOME_UNAVAILABLE:
-            return result.require_done(asked)
+            return result.require_done(operation)
         time.sleep(wait_s)
-    return take_step(asked, link, step, key).require_done(asked)
+    return take_step(operation, link, step, key).require_done(operation)
 
 
-def _id_token(asked: str, link: Ticket, environment: Mapping[str, str], file: str) -> str:
+def _id_token(operation: str, link: Ticket, environment: Mapping[str, str], file: str) -> str:
     if not file and (given := environment.get("FAIRWAY_ID_TOKEN")):
-        return _checked(asked, given.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
+        return _checked(operation, given.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
     if file := file or environment.get("FAIRWAY_ID_TOKEN_FILE", ""):
         try:
             if file == "-":
-                return _checked(asked, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
+                return _checked(operation, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
             with Path(file).open("rb") as opened:
-                return _checked(asked, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
+                return _checked(operation, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
         except OSError as error:  # without the name, which may be the token by mistake
-            raise CommandFailed(asked, f"cannot read the ID token's file: {error.strerror}", EXIT_USAGE) from None
+            raise CommandFailed(operation, f"cannot read the ID token's file: {error.strerror}", EXIT_USAGE) from None
     if link.oidc.kind != OidcProvider.KIND_GITHUB:
         hint = f'id_tokens: {{FAIRWAY_ID_TOKEN: {{aud: "{link.oidc.audience}"}}}}'
-        raise CommandFailed(asked, f"FAIRWAY_ID_TOKEN is not set; give the job `{hint}`", EXIT_USAGE)
+        raise CommandFailed(operation, f"FAIRWAY_ID_TOKEN is not set; give the job `{hint}`", EXIT_USAGE)
     url, bearer = (environment.get(f"ACTIONS_ID_TOKEN_REQUEST_{name}", "") for name in ("URL", "TOKEN"))
     if not url or not bearer:
         problem = "GitHub offers this job no ID token; it needs `permissions: {id-token: write}`, which forks never get"
-        raise CommandFailed(asked, problem, EXIT_USAGE)
-    return _checked(asked, _from_github(asked, url, bearer, link.oidc.audience), "GitHub's answer")
+        raise CommandFailed(operation, problem, EXIT_USAGE)
+    return _checked(operation, _from_github(operation, url, bearer, link.oidc.audience), "GitHub's answer")
 
 
-def _checked(asked: str, content: bytes, source: str) -> str:
+def _checked(operation: str, content: bytes, source: str) -> str:
     token = content.decode("utf-8-sig", errors="replace").strip()
     if len(content) > TOKEN_BYTES_MAX or token.count(".") != 2 or not token.isascii():
-        raise CommandFailed(asked, f"{source} does not hold an ID token", EXIT_USAGE)
+        raise CommandFailed(operation, f"{source} does not hold an ID token", EXIT_USAGE)
     return token
 
 
-def _from_github(asked: str, url: str, bearer: str, audience: str) -> bytes:
+def _from_github(operation: str, url: str, bearer: str, audience: str) -> bytes:
     problem = ""
     for wait_s in (0.0, *RETRY_WAITS_SECONDS):
         time.sleep(wait_s)
@@ -97,7 +99,7 @@ def _from_github(asked: str, url: str, bearer: str, audience: str) -> bytes:
         except (ValueError, KeyError, TypeError):  # their messages may contain the bearer token
             problem = "the request or its answer is malformed"
             break
-    raise CommandFailed(asked, f"ACTIONS_ID_TOKEN_REQUEST_URL gave no ID token: {problem}", EXIT_UNREACHABLE)
+    raise CommandFailed(operation, f"ACTIONS_ID_TOKEN_REQUEST_URL gave no ID token: {problem}", EXIT_UNREACHABLE)
 
 
 def _request(url: str, bearer: str, audience: str) -> bytes:

@@ -19,10 +19,10 @@ class Result:
     reply: OidcReply
     answer: exchange.Answer
 
-    def require_done(self, asked: str) -> Result:
+    def require_done(self, operation: str) -> Result:
         if self.reply.outcome != OidcReply.OUTCOME_DONE:
             exit_code = EXIT_UNREACHABLE if self.reply.outcome == OidcReply.OUTCOME_UNAVAILABLE else EXIT_FAILED
-            raise CommandFailed(asked, self.reply.problem, exit_code)
+            raise CommandFailed(operation, self.reply.problem, exit_code)
         return self
 
 
@@ -33,7 +33,7 @@ def parse_link(source: str, text: str) -> Ticket:
         raise CommandFailed(source, str(error), EXIT_USAGE) from None
 
 
-def take_step(asked: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
+def take_step(operation: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
     """A certificate that it gives is for `key`. Raises CommandFailed where the leader does not answer the step."""
     secret, request_pem = secrets.token_bytes(32), keys.certificate_request_pem(key)
     try:
@@ -42,8 +42,8 @@ def take_step(asked: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *,
             provider=link.oidc.provider, public_key=public_key_of(secret), envelope=envelopes.seal(step)
         )
         answer = exchange.exchange(
-            asked, link, ExchangeRequest(certificate_request_pem=request_pem, oidc=request), patient=patient
+            operation, link, ExchangeRequest(certificate_request_pem=request_pem, oidc=request), patient=patient
         )
         return Result(without_colours(envelopes.open(OidcReply, answer.reply.oidc_envelope)), answer)
     except ValueError:
-        raise CommandFailed(asked, "the host that answered does not have the key that the link names") from None
+        raise CommandFailed(operation, "the host that answered does not have the key that the link names") from None

@@ -31,8 +31,8 @@ def watch(cluster: Cluster, run: Maintenance) -> Iterator[Maintenance]:
     while run.state == Maintenance.STATE_RUNNING or hosts_in(run, MaintenanceHost.STATE_RUNNING):
         time.sleep(LOOK_SECONDS)
         try:
-            asked = f"follow {run.meta.name}"
-            reply = cluster.ask(asked).Inspect(request, timeout=ANSWER_SECONDS_MAX)
+            operation = f"follow {run.meta.name}"
+            reply = cluster.ask(operation).Inspect(request, timeout=ANSWER_SECONDS_MAX)
         except CommandFailed as failure:
             late = time.monotonic() - heard > max(run.spec.deadline_ms or DEADLINE_MS, 60_000) / 1000
             if late or failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):
@@ -84,8 +84,8 @@ class Outputs:
         request = maintenance.ReadMaintenanceLogRequest(
             run_id=self._run_id, node_id=host.node_id, offset_bytes=self._offsets.get(host.node_id, 0)
         )
-        asked = f"read the output of {host.name}"
-        return self._cluster.ask(asked).ReadMaintenanceLog(request).data
+        operation = f"read the output of {host.name}"
+        return self._cluster.ask(operation).ReadMaintenanceLog(request).data
 
 
 def follow(cluster: Cluster, run: Maintenance, stream: TextIO) -> Maintenance:

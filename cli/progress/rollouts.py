@@ -42,7 +42,7 @@ class Following:
     """What to wait for: `request` lists it, as it stands from `revision` of the store on; a rollback of one of the
     services in `changed` is not what was asked for."""
 
-    asked: str  # "deploy shop"
+    operation: str  # "deploy shop"
     request: control_pb2.ListTasksRequest
     revision: int
     changed: Collection[str] = frozenset()
@@ -62,10 +62,12 @@ class Following:
             live.give_up()
             waited = words.exact_duration(timeout_ms)
             message = f"not done after {waited}; it continues in the cluster: fairway ps {app}"
-            raise CommandFailed(self.asked, message, EXIT_TIMED_OUT) from None
+            raise CommandFailed(self.operation, message, EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
             print(
-                with_tenant(f"\nDetached. The {self.asked.split()[0]} continues; to watch it, run: fairway ps {app}"),
+                with_tenant(
+                    f"\nDetached. The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
+                ),
                 file=sys.stderr,
             )
             return EXIT_INTERRUPTED
@@ -117,7 +119,7 @@ class Following:
         """Raises CommandFailed if the app cannot be served. The faults in a listing may be of the version before."""
         reply = check_serving(cluster, self.request.app)
         if reply.state == CheckServingReply.STATE_FAILED:
-            raise CommandFailed(self.asked, harmless("; ".join(reply.errors)), EXIT_TASKS_FAILED)
+            raise CommandFailed(self.operation, harmless("; ".join(reply.errors)), EXIT_TASKS_FAILED)
         return reply
 
     def _is_served(self, cluster: Cluster, live: Live) -> bool:
@@ -153,11 +155,11 @@ class Following:
                 message = (
                     f"another deploy of {self.request.app} has changed {names} in the meantime; that one continues"
                 )
-                raise CommandFailed(self.asked, message, EXIT_OVERTAKEN)
+                raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
         removed = sorted(name for name in self.services if name not in there or there[name].removing)
         if removed:
             what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
-            raise CommandFailed(self.asked, f"{what} was removed meanwhile", EXIT_REMOVED)
+            raise CommandFailed(self.operation, f"{what} was removed meanwhile", EXIT_REMOVED)
 
     def _failure(self, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply) -> CommandFailed:
         """Of several services, the worst."""
@@ -169,11 +171,11 @@ class Following:
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
-            return CommandFailed(self.asked, message, EXIT_TASKS_FAILED)
+            return CommandFailed(self.operation, message, EXIT_TASKS_FAILED)
         if line.mark == "back":
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
-            return CommandFailed(self.asked, message, EXIT_ROLLED_BACK)
-        return CommandFailed(self.asked, f"{line.name}: {'; '.join(line.reasons) or 'paused'}", EXIT_PAUSED)
+            return CommandFailed(self.operation, message, EXIT_ROLLED_BACK)
+        return CommandFailed(self.operation, f"{line.name}: {'; '.join(line.reasons) or 'paused'}", EXIT_PAUSED)
 
 
 class _Failures:

@@ -22,7 +22,7 @@ _BACKOFF_SECONDS_MAX = 2.0
 
 def follow(
     cluster: Cluster,
-    asked: str,
+    operation: str,
     invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]],
     *,
     again: bool,
@@ -34,9 +34,9 @@ def follow(
     while True:
         opened = math.inf
         try:
-            cluster.open(asked)
+            cluster.open(operation)
             opened = time.monotonic()
-            for reply in cluster.stream(asked, invoke):
+            for reply in cluster.stream(operation, invoke):
                 heard = time.monotonic()
                 backoff.reset()
                 yield reply

@@ -24,7 +24,7 @@ class WaitedTooLong(Exception):
 
 def watch_tasks(
     cluster: Cluster,
-    asked: str,
+    operation: str,
     request: control_pb2.ListTasksRequest,
     deadline: float,
     tick_seconds_max: float | None = None,
@@ -41,7 +41,7 @@ def watch_tasks(
             raise WaitedTooLong
         seconds = deadline - now if tick_seconds_max is None else min(deadline - now, tick_seconds_max)
         try:
-            replies = cluster.stream(asked, methodcaller("WatchTasks", request, timeout=seconds))
+            replies = cluster.stream(operation, methodcaller("WatchTasks", request, timeout=seconds))
             for reply in whole_listings(replies):
                 heard = time.monotonic()
                 backoff.reset()

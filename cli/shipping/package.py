@@ -15,7 +15,7 @@ from proto.maintenance_pb2 import StartMaintenanceRequest
 from proto.rules.levels import COMPOSE_LEVEL
 from spec.maintenance.runs import may_reboot
 
-ASKED = "upgrade Fairway"
+OPERATION = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file
 _MAGIC = b"!<arch>\ndebian-binary"  # deb(5)
 
@@ -30,26 +30,26 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
     request.spec.no_drain |= not may_reboot(request.spec)
     try:
         if not _start_of(path).startswith(_MAGIC):
-            raise CommandFailed(ASKED, f"{path} is no Debian package; `./run package` builds one", EXIT_USAGE)
+            raise CommandFailed(OPERATION, f"{path} is no Debian package; `./run package` builds one", EXIT_USAGE)
         package.name, package.sha256 = path.name, _expected_digest(path, options.sha256)
         with contextlib.suppress(FileNotFoundError):
             package.signature = _start_of(Path(f"{path}.sig"))
         packed = pack(path, str(path))
     except OSError as error:
-        raise CommandFailed(ASKED, f"{error.filename or path}: {error.strerror}", EXIT_USAGE) from error
+        raise CommandFailed(OPERATION, f"{error.filename or path}: {error.strerror}", EXIT_USAGE) from error
     except CannotPack as error:
-        raise CommandFailed(ASKED, str(error)) from error
+        raise CommandFailed(OPERATION, str(error)) from error
     with contextlib.closing(packed):
         if (found := packed.tree.entries[-1].content.hex()) != package.sha256:
-            raise CommandFailed(ASKED, f"{path} is damaged: its SHA-256 is {found}, not {package.sha256!r}")
+            raise CommandFailed(OPERATION, f"{path} is damaged: its SHA-256 is {found}, not {package.sha256!r}")
         package.files_digest = packed.digest
-        require_level(cluster, ASKED, COMPOSE_LEVEL, "upgrades by one command")
+        require_level(cluster, OPERATION, COMPOSE_LEVEL, "upgrades by one command")
         if not options.dry_run:
             trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
             # What the cluster refuses is not uploaded.
-            cluster.ask(ASKED, repeatable=True).StartMaintenance(trial)
+            cluster.ask(OPERATION, repeatable=True).StartMaintenance(trial)
             cluster.tenant = ""  # the package is the cluster's, whatever FAIRWAY_TENANT says
-            send_if_missing(cluster, ASKED, packed)
+            send_if_missing(cluster, OPERATION, packed)
 
 
 def _expected_digest(path: Path, given: str | None) -> str:
@@ -58,7 +58,7 @@ def _expected_digest(path: Path, given: str | None) -> str:
             given = _start_of(Path(f"{path}.sha256")).decode(errors="replace")
         except FileNotFoundError:
             why = f"there is no {path}.sha256: copy it with the package, or give --sha256"
-            raise CommandFailed(ASKED, why, EXIT_USAGE) from None
+            raise CommandFailed(OPERATION, why, EXIT_USAGE) from None
     return given.strip().partition(" ")[0].lower().removeprefix("sha256:")
 
 

@@ -30,7 +30,7 @@ _KEPT = {
 
 def ship(
     cluster: Cluster,
-    asked: str,
+    operation: str,
     app: control_pb2.AppSpec,
     mounts: Sequence[LocalMount],
     project: Path,
@@ -42,38 +42,38 @@ def ship(
     `plan_only`. Raises CommandFailed."""
     if not mounts:
         return [], []
-    require_level(cluster, asked, COMPOSE_LEVEL, "files beside the Compose file")
+    require_level(cluster, operation, COMPOSE_LEVEL, "files beside the Compose file")
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
-    known = {volume.name: volume.seeded for volume in _check(cluster, asked, request).volumes}
+    known = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
     try:
         settled = settle(app, mounts, project, known, boundary)
     except ShippingRefused as refused:
         raise CommandFailed("", str(refused)) from refused
     with settled:
-        report_crossings(cluster, asked, boundary)
+        report_crossings(cluster, operation, boundary)
         request.digests.extend(sorted(settled.uploads))
         for volume, packed in sorted(settled.seeds.items()):
             if volume in known:
                 request.updates.add(volume=volume, tree=packed.tree)
-        reply = _check(cluster, asked, request)
+        reply = _check(cluster, operation, request)
         for digest in reply.missing if not plan_only else ():
-            _send(cluster, asked, settled.uploads[digest])
+            _send(cluster, operation, settled.uploads[digest])
         return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
 
 
-def send_if_missing(cluster: Cluster, asked: str, packed: Packed) -> None:
+def send_if_missing(cluster: Cluster, operation: str, packed: Packed) -> None:
     """Files that belong to no app. Raises CommandFailed."""
-    if _check(cluster, asked, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
-        _send(cluster, asked, packed)
+    if _check(cluster, operation, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
+        _send(cluster, operation, packed)
 
 
-def _check(cluster: Cluster, asked: str, request: shipped_pb2.CheckShippedRequest) -> shipped_pb2.CheckShippedReply:
-    return cluster.read(asked).CheckShipped(request)
+def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRequest) -> shipped_pb2.CheckShippedReply:
+    return cluster.read(operation).CheckShipped(request)
 
 
-def _send(cluster: Cluster, asked: str, packed: Packed) -> None:
+def _send(cluster: Cluster, operation: str, packed: Packed) -> None:
     cluster.call(
-        asked,
+        operation,
         lambda control: control.LoadImage(_messages(packed), timeout=SEND_SECONDS_MAX),
         repeatable=True,  # the same files are the same image
     )

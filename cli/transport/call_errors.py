@@ -55,11 +55,11 @@ def is_refused_by_tls(status: Any) -> bool:
     return "handshak" in words or "certificate" in words or (hung_up and "unix:" not in words)
 
 
-def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
+def explain(operation: str, error: grpc.RpcError) -> CommandFailed:
     """The sentence and the exit code of a failed call."""
     status: Any = error  # grpcio's errors are calls as well, which its types do not say
     if not hasattr(error, "code"):
-        return CommandFailed(asked, str(error) or "the call failed")
+        return CommandFailed(operation, str(error) or "the call failed")
     code, details = status.code(), status.details() or ""
     if code == grpc.StatusCode.UNAVAILABLE or refusal_code(error) == REGION_SILENT:
         if is_refused_by_tls(status):
@@ -67,12 +67,12 @@ def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
                 "the host answers, but does not accept this context's certificate, or belongs to another "
                 f"cluster, or is a worker ({details.rsplit('last error: ', 1)[-1]})"
             )
-        return CommandFailed(asked, details or "the cluster does not answer", EXIT_UNREACHABLE)
+        return CommandFailed(operation, details or "the cluster does not answer", EXIT_UNREACHABLE)
     if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade
-        return CommandFailed(asked, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
+        return CommandFailed(operation, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
     if code == grpc.StatusCode.DEADLINE_EXCEEDED:
-        return CommandFailed(asked, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
+        return CommandFailed(operation, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
     if code == grpc.StatusCode.UNIMPLEMENTED:
         problem = "this host or the leader runs a version of Fairway that does not know the request"
-        return CommandFailed(asked, f"{problem}; upgrade all hosts (`fairway status` shows their versions)")
-    return CommandFailed(asked, details or code.name.lower().replace("_", " "), EXIT_FAILED)
+        return CommandFailed(operation, f"{problem}; upgrade all hosts (`fairway status` shows their versions)")
+    return CommandFailed(operation, details or code.name.lower().replace("_", " "), EXIT_FAILED)

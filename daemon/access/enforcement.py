@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from daemon.access.call import Call
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import Rights, rights_of
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, NotLeading, Refused
@@ -24,7 +24,7 @@ from proto.rules.callers import Runs
 STALE_S_MAX = 4.5  # of the store, while streams of accounts stay open; outlasts an election
 ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
 CONFIRM_S_MAX = 1.0
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 OUT_OF_TOUCH = (
     "this host has lost touch with the cluster's leader and cannot check your rights; try again, or use another voter"
@@ -40,7 +40,7 @@ class _Stream:
 
 
 class Enforcement:
-    def __init__(self, voter: VoterContext, memory: RevocationMemory) -> None:
+    def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
         self._voter = voter
         self._memory = memory
         self._streams: dict[_Stream, None] = {}
@@ -80,9 +80,9 @@ class Enforcement:
             if not self._streams:
                 self._opened = trio.Event()
                 await self._opened.wait()
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
             if any(stream.call.caller.has_account for stream in self._streams):
-                await self._confirm(LOOK_S)
+                await self._confirm(POLL_INTERVAL_S)
             for stream in self._streams:
                 try:
                     self._check(stream)

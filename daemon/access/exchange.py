@@ -11,7 +11,7 @@ import trio
 
 from daemon.access.accounts import HOUR_MS, voters_of
 from daemon.access.client_renewal import DAY_MS, renewed_end_unix_ms
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import actor_of, rights_of
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
@@ -74,7 +74,7 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
 class AccountExchange:
     """For tokens and invitations."""
 
-    def __init__(self, voter: VoterContext, memory: RevocationMemory) -> None:
+    def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
         self._voter = voter
         self._memory = memory
         self._exchanges = Tally(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)

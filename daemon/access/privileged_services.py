@@ -42,7 +42,7 @@ NAMES_SHOWN_MAX = 10
 Lack = tuple[Ask, Asker]
 
 
-def check_host_powers(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
+def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
     """Of a limited caller's changes in one tenant. Scaling, restarting and removing run nothing new. Raises Refused."""
     services = [(each.before, each.after) for each in changes if isinstance(each.after, objects.Service)]
     apps: dict[str, dict[str, objects.ServiceSpec]] = {}

@@ -29,7 +29,7 @@ RETURN_S_MAX = 15.0
 _KIND = "revocation"  # of the items in a host's view
 
 
-class RevocationMemory:
+class RevocationCache:
     def __init__(self, state_folder: Path, cluster_id: str, view: HostView) -> None:
         self._path = state_folder / "revocations" / f"{cluster_id}.pb"
         self._view = view

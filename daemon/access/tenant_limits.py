@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from daemon.access.admission import Access
-from daemon.access.privileged_services import check_host_powers
+from daemon.access.privileged_services import check_privileged_changes
 from daemon.access.views import may_use, use_name
 from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, tenant_of
@@ -25,7 +25,7 @@ from spec.volumes.storage import BLOCK, DEFAULT_POOL, full_name
 from spec.words import duration_text
 
 
-def check_walls(store: Store, access: Access, changes: Sequence[Change]) -> None:
+def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change]) -> None:
     """`store`: the whole one. Grants bind an isolated tenant whoever calls, and other tenants' limited callers."""
     by_tenant: dict[str, list[Change]] = {}
     for change in changes:
@@ -39,7 +39,7 @@ def check_walls(store: Store, access: Access, changes: Sequence[Change]) -> None
             continue
         if limited:
             _check_references(store, access, its)
-            check_host_powers(store, access.rights, its)
+            check_privileged_changes(store, access.rights, its)
         for change in its if limited or tenant.isolated else ():
             for problem in _beyond_grants(tenant, change.before, change.after):
                 raise Refused(problem, Kind.DENIED)

@@ -8,13 +8,13 @@ from functools import partial
 from daemon.access.accounts import plan_prune
 from daemon.access.audit.calls import audited
 from daemon.access.audit.exchanges import recorded
-from daemon.access.audit.retention.controller import Retention
+from daemon.access.audit.retention.controller import RetentionController
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
 from daemon.access.oidc.exchange import OidcExchange
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.events import AuditSender
-from daemon.server.api.admin_contexts import keep_recording
+from daemon.server.api.admin_contexts import record_new_admins
 from daemon.server.api.control.accounts import ControlAccounts
 from daemon.server.api.control.audit import ControlAudit
 from daemon.server.api.control.contexts import ControlContexts
@@ -32,7 +32,7 @@ def audit(parts: Parts) -> Iterator[Feature]:
         voter, index = own.context, own.audit_index
         yield Feature(
             side_loops={"audit records": own.audit.run, "audit index": index.run},
-            leader_loops=lambda _: [Retention(voter, index).loop(), AuditSender(voter, index).loop()],
+            leader_loops=lambda _: [RetentionController(voter, index).loop(), AuditSender(voter, index).loop()],
             control_handlers=[ControlAudit(index)],
             around_calls=[partial(audited, own.audit)],
         )
@@ -40,7 +40,9 @@ def audit(parts: Parts) -> Iterator[Feature]:
 
 def contexts(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
-        yield Feature(side_loops={"new admins": partial(keep_recording, voter)}, control_handlers=[ControlContexts()])
+        yield Feature(
+            side_loops={"new admins": partial(record_new_admins, voter)}, control_handlers=[ControlContexts()]
+        )
 
 
 def accounts(parts: Parts) -> Iterator[Feature]:

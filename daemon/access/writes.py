@@ -7,7 +7,7 @@ from typing import Any
 
 from daemon.access import images
 from daemon.access.admission import Access
-from daemon.access.tenant_limits import check_walls
+from daemon.access.tenant_limits import check_tenant_limits
 from daemon.access.views import planning_view
 from daemon.node.errors import Kind, Refused
 from daemon.state.backups import loses_backups
@@ -29,7 +29,7 @@ def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> Non
     changes = list(changes)
     if not access.is_unlimited:
         _check_rights(store, access, changes)
-    check_walls(store, access, changes)
+    check_tenant_limits(store, access, changes)
 
 
 def check_action(access: Access, subjects: Iterable[Any]) -> None:

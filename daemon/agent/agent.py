@@ -27,8 +27,8 @@ from daemon.agent.tasks.container import ended
 from daemon.agent.tasks.debug_containers import LABEL_DEBUG
 from daemon.agent.tasks.plan import ENDED
 from daemon.agent.tasks.runner import TaskHost, TaskRunner
-from daemon.agent.tasks.saved_state import TaskNotes
-from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.tasks.saved_state import SavedTaskState
+from daemon.agent.volumes.removal import VolumeRemover
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.saved_view import SavedView
 from daemon.node.host.view import HostView
@@ -49,9 +49,9 @@ logger = logging.getLogger(__name__)
 
 SAVE_INTERVAL_S = 1.0
 SAVE_RETRY_S = 10.0
-LOOK_INTERVAL_S = 30.0  # containers are listed at least this often, whatever events said
+POLL_INTERVAL_S = 30.0  # containers are listed at least this often, whatever events said
 RETRY_S = 1.0
-EXIT_LOOK_S_MAX = 5.0
+EXIT_POLL_S_MAX = 5.0
 GONE_REMEMBERED_MAX = 1_000  # tasks; a list of containers is on its way for less time than so many take to end
 OLDER_REFUSED_S = 20.0  # a leader that hears no majority leaves its office far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
@@ -65,13 +65,13 @@ class Agent:
         runtime: Runtime,
         network: NetworkAgent,
         images: ImageAgent,
-        volumes: VolumeAgent,
+        volumes: VolumeRemover,
         floating: FloatingAgent,
         loads: LoadAgent,
         view: HostView,
         reports: Reports,
         saved: SavedView,
-        notes: TaskNotes,
+        notes: SavedTaskState,
         address: Callable[[], str],
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
@@ -377,7 +377,7 @@ class Agent:
         while True:
             with watched("containers"):
                 await self._list()
-            await beat.sleep(LOOK_INTERVAL_S if self._containers_known else RETRY_S)
+            await beat.sleep(POLL_INTERVAL_S if self._containers_known else RETRY_S)
 
     async def _list(self) -> None:
         try:
@@ -402,7 +402,7 @@ class Agent:
         if runner is None or self._notes.unstarted(container_id):  # a half-made one has made room for the next try
             return
         try:
-            with trio.move_on_after(EXIT_LOOK_S_MAX):
+            with trio.move_on_after(EXIT_POLL_S_MAX):
                 runner.observe(ended(container_id, await self._runtime.wait(container_id)))
         except NotFound:
             runner.observe(None)

@@ -14,15 +14,15 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config
-from daemon.node.host.conditions import FileSystem, clock_condition, conditions_of, is_calm
+from daemon.node.host.conditions import FileSystem, clock_condition, conditions_of, is_clean
 from daemon.node.host.system import System
 from proto.objects_pb2 import NodeCondition
 from proto.process import beat
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 2.0  # while something is short or broken
-LOOK_S_MAX = 15.0  # a disk that takes longer does not work
+POLL_INTERVAL_S = 2.0  # while something is short or broken
+POLL_INTERVAL_S_MAX = 15.0  # a disk that takes longer does not work
 WRITTEN_EVERY_S = 30.0
 SOURCE, CLOCK_SOURCE = "host", "clock"
 
@@ -46,24 +46,24 @@ class ConditionAgent:
         self._looked = threading.Event()
         self._looked.set()
         self._said: list[NodeCondition] = []
-        self._calm = False
+        self._clean = False
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
             await self.look()
-            await beat.sleep(beat.CALM_S if self._calm else LOOK_INTERVAL_S)
+            await beat.sleep(beat.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
 
     async def look(self) -> None:
         """Once; a look that does not come back is said, and no other one is begun until it does."""
         if not self._looked.is_set():
             return
         now_s, error = trio.current_time(), self._containerd_error()
-        if self._answered_s is None or self._calm or not error:  # after a long pause, it may have only just ended
+        if self._answered_s is None or self._clean or not error:  # after a long pause, it may have only just ended
             self._answered_s = now_s
         write = now_s - self._written_s >= WRITTEN_EVERY_S
         systems: list[FileSystem] | None = None
-        with trio.move_on_after(LOOK_S_MAX):
+        with trio.move_on_after(POLL_INTERVAL_S_MAX):
             self._looked.clear()
             systems = await trio.to_thread.run_sync(self._file_systems, write, abandon_on_cancel=True)
         if systems is None:
@@ -80,7 +80,7 @@ class ConditionAgent:
         for each in conditions:
             if each not in self._said:
                 logger.warning("%s: %s", each.kind, each.message)
-        self._said, self._calm = conditions, is_calm(readings)
+        self._said, self._clean = conditions, is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 
     def _file_systems(self, write: bool) -> list[FileSystem]:

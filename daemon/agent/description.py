@@ -34,7 +34,7 @@ class DescriptionAgent:
         with trio.move_on_after(FIRST_ANSWER_S_MAX):
             await self._runtime.wait_healthy()
         while True:
-            missing = await self._look()
+            missing = await self._poll()
             with trio.move_on_at(beat.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
                 await self._wait_changed()
 
@@ -56,7 +56,7 @@ class DescriptionAgent:
             await self._runtime.wait_changed()
             nursery.cancel_scope.cancel()
 
-    async def _look(self) -> list[str]:
+    async def _poll(self) -> list[str]:
         """What the host lacks to run tasks; it gets no new ones, those that run go on."""
         runtime, error = self._runtime, self._runtime.error
         missing = await self._system.missing_features(runtime.version)

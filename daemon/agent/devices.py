@@ -15,7 +15,7 @@ from runtime.cdi.folders import CdiFolders, missing_node
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 2.0  # a few stat(2) calls; devices come and go with their drivers and plugs
+POLL_INTERVAL_S = 2.0  # a few stat(2) calls; devices come and go with their drivers and plugs
 CONDITION = "device specification"
 PROBLEM_CHARACTERS_MAX = 240
 
@@ -34,12 +34,12 @@ class DeviceAgent:
         """Until cancelled."""
         while True:
             await self.look()
-            await beat.sleep(LOOK_INTERVAL_S if self._has_any else beat.CALM_S)
+            await beat.sleep(POLL_INTERVAL_S if self._has_any else beat.IDLE_INTERVAL_S)
 
     async def look(self) -> None:
         """Once; devices whose files the host does not have are left out. Where it fails, what was told stays."""
         try:
-            devices, problems = await trio.to_thread.run_sync(self._look)
+            devices, problems = await trio.to_thread.run_sync(self._poll)
         except Exception:  # whatever is in a file must not end the daemon
             logger.exception("the host's devices cannot be looked at")
             return
@@ -51,7 +51,7 @@ class DeviceAgent:
         self._reports.devices(devices)
         self._reports.conditions(CONDITION, conditions(problems))
 
-    def _look(self) -> tuple[list[objects.HostDevice], list[str]]:
+    def _poll(self) -> tuple[list[objects.HostDevice], list[str]]:
         registry = self._folders.look()
         problems, there = list(registry.problems), []
         for device in registry.devices.values():

@@ -18,7 +18,7 @@ from runtime.runtime import Runtime
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 60.0
+POLL_INTERVAL_S = 60.0
 REST_S = 1.0  # tasks are forgotten many at a time
 
 
@@ -44,7 +44,7 @@ class LogAgent:
             except (RuntimeFailure, OSError) as error:
                 logger.warning("logs of tasks that are forgotten cannot be removed: %s", error)
             await trio.sleep(REST_S)
-            with trio.move_on_after(LOOK_INTERVAL_S):
+            with trio.move_on_after(POLL_INTERVAL_S):
                 await self._wake.wait()
 
     async def _remove_forgotten(self) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.state.images import packages_in_use, shipped_digests
+from daemon.state.images import packages_in_use, project_file_digests
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
@@ -24,7 +24,7 @@ def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
     if votes(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
         return True
     tasks = store.table(objects.Task).by("node", node_id)
-    return any(manifest_digest in shipped_digests(spec_of(task).container) for task in tasks if not gone(task))
+    return any(manifest_digest in project_file_digests(spec_of(task).container) for task in tasks if not gone(task))
 
 
 def sources(nodes: Iterable[objects.Node], own_id: str) -> list[objects.Node]:

@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.node.host.view import HostView
-from daemon.state.images import shipped_digests
+from daemon.state.images import project_file_digests
 from proto import objects_pb2 as objects
 from runtime.runtime import Runtime
 from storage.project_files import CHANGED_TOLD_MAX, Owner, ProjectFiles, changed_names
@@ -22,7 +22,7 @@ from storage.volumes import LocalVolumes
 logger = logging.getLogger(__name__)
 
 
-class ShippedAgent:
+class ProjectFilesAgent:
     def __init__(
         self, runtime: Runtime, images: ImageAgent, volumes: LocalVolumes, view: HostView, state_folder: Path
     ) -> None:
@@ -40,7 +40,7 @@ class ShippedAgent:
         StorageFailure, OSError."""
         found: dict[str, Path] = {}
         sources = {mount.shipped.digest: mount.shipped.source for mount in task.spec.container.mounts}
-        for digest in dict.fromkeys(shipped_digests(task.spec.container)):
+        for digest in dict.fromkeys(project_file_digests(task.spec.container)):
             owner = await self._owner(task)
             found[digest] = self._files.path(digest, owner)
             if found[digest].is_dir():
@@ -89,6 +89,6 @@ class ShippedAgent:
         tasks = {task.meta.id: task.spec.container for task in self._view.tasks}
         self._ended = {ended.meta.id, *self._ended} & tasks.keys()  # the view has them until the leader forgets them
         mounting = (tasks[task_id] for task_id in tasks.keys() - self._ended)
-        needed = {digest for container in mounting for digest in shipped_digests(container)}
+        needed = {digest for container in mounting for digest in project_file_digests(container)}
         async with self._unpacking:
             await trio.to_thread.run_sync(self._files.keep_only, needed)

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import trio
 
-from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.agent.disconnected.secret_cache import SecretCache
 from daemon.agent.session.connection import Leader
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.errors import Kind, Refused
@@ -34,7 +34,7 @@ FINAL = (grpc.StatusCode.NOT_FOUND,)
 OwnContents = Callable[[str], ReadTaskFilesReply]
 
 
-class FileAgent:
+class SecretAgent:
     """`own` on hosts with a part in consensus; `voters`: whom to ask."""
 
     def __init__(
@@ -44,7 +44,7 @@ class FileAgent:
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
         own: OwnContents | None,
-        copies: SealedCopies | None = None,
+        copies: SecretCache | None = None,
     ) -> None:
         self._memory = memory
         self._view = view

@@ -11,9 +11,9 @@ from daemon.access.disk_reserve import sparing_reserve
 from daemon.agent.conditions import ConditionAgent
 from daemon.agent.description import DescriptionAgent
 from daemon.agent.devices import DeviceAgent
-from daemon.agent.disconnected.endpoints import Neighbours
+from daemon.agent.disconnected.endpoints import EndpointMonitor
 from daemon.agent.disk_guard.agent import DiskGuard
-from daemon.agent.disk_guard.write_locations import Places
+from daemon.agent.disk_guard.write_locations import WriteLocations
 from daemon.agent.tasks.debug_containers import DebugContainers
 from daemon.agent.volumes.metrics import volume_metrics
 from daemon.agent.volumes.unchanged import watch_unchanged
@@ -64,7 +64,7 @@ def tasks(parts: Parts) -> Iterator[Feature]:
 
 def cut_off(parts: Parts) -> Iterator[Feature]:
     agent, node_id, sockets = parts.agent, parts.identity.node_id, parts.machine.sockets
-    neighbours = Neighbours(
+    neighbours = EndpointMonitor(
         parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
     )
     parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
@@ -72,16 +72,16 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
 
 
 def volumes(parts: Parts) -> Iterator[Feature]:
-    keeper, presence, local = parts.keeper, parts.presence, parts.volumes
+    host_volumes, presence, local = parts.host_volumes, parts.presence, parts.volumes
     yield Feature(
-        vital_loops=[keeper.run],
+        vital_loops=[host_volumes.run],
         side_loops={
             "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
             "presence of volumes": presence.run,
         },
-        followers=[keeper.changed, presence.changed],
+        followers=[host_volumes.changed, presence.changed],
         host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
-        metrics=[partial(volume_metrics, keeper.host)],
+        metrics=[partial(volume_metrics, host_volumes.host)],
     )
     if parts.voter is not None:
         yield Feature(control_handlers=[ControlVolumes()])
@@ -95,7 +95,10 @@ def garbage(parts: Parts) -> Iterator[Feature]:
 
 def disk_guard(parts: Parts) -> Iterator[Feature]:
     machine, view = parts.machine, parts.view
-    places, meter = Places(parts.config, view, parts.runtime, parts.volumes), machine.disk_meter(parts.runtime.groups)
+    places, meter = (
+        WriteLocations(parts.config, view, parts.runtime, parts.volumes),
+        machine.disk_meter(parts.runtime.groups),
+    )
     guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unended, parts.reports)
     view.status_watchers.append(guard.status_changes)
     yield Feature(side_loops={"disk guard": guard.run}, followers=[guard.changed])

@@ -48,7 +48,7 @@ class Autoscaler:
             return
         now_ms = int(self._clock() * 1000)
         loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
-        asking = look(store, loads, self._histories, now_ms, self.boundary)
+        asking = recommend(store, loads, self._histories, now_ms, self.boundary)
         await self._writer.commit(lambda draft: plan_autoscale(draft, asking, self._histories, now_ms, self.boundary))
 
 
@@ -56,7 +56,7 @@ def scaled(service: objects.Service) -> bool:
     return service.spec.HasField("autoscale") and not service.removing
 
 
-def look(
+def recommend(
     store: Store,
     loads: Mapping[str, TaskLoad],
     histories: dict[str, History],

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.orchestration.services.autoscale_loads import Smoothed
-from daemon.leader.orchestration.services.canary import Look, look_at
+from daemon.leader.orchestration.services.canary import CanaryVerdict, evaluate_canary
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
 from daemon.node.errors import Refused
@@ -24,11 +24,11 @@ BAD_MS_MAX = 6_000  # then it goes back
 
 
 @dataclass
-class Judge:
+class CanaryHistory:
     """What was found of each version; in the leader's memory only, so a new leader waits anew before it goes back."""
 
     boundary: FaultBoundary = NO_BOUNDARY
-    looks: dict[tuple[str, int], Look] = field(default_factory=dict)  # by service and generation
+    looks: dict[tuple[str, int], CanaryVerdict] = field(default_factory=dict)  # by service and generation
     bad_since_ms: dict[tuple[str, int], int] = field(default_factory=dict)
 
     def look(self, store: Store, loads: Mapping[str, TaskLoad], now_ms: int) -> None:
@@ -36,7 +36,7 @@ class Judge:
         self.looks = {}
         for service in store.table(objects.Service).where(is_checked):
             tasks = store.table(objects.Task).by("service", service.meta.id)
-            if (found := self.boundary.run(service.meta.id, look_at, service, tasks, loads)) is not None:
+            if (found := self.boundary.run(service.meta.id, evaluate_canary, service, tasks, loads)) is not None:
                 self.looks[service.meta.id, service.generation] = found
         bad = [key for key, look in self.looks.items() if look.state == objects.CHECK_STATE_BAD]
         self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
@@ -70,7 +70,7 @@ def _go_back(draft: Draft, service: objects.Service, words: str) -> None:
         changes.into(draft)
 
 
-class RolloutChecks:
+class CanaryController:
     """`clock`: seconds that pass while the host is awake."""
 
     def __init__(self, writer: Writer, loads: Loads, clock: Callable[[], float]) -> None:
@@ -79,12 +79,12 @@ class RolloutChecks:
         self._loads = loads
         self._clock = clock
         self._smoothed = Smoothed()
-        self._judge = Judge(self.boundary)
+        self._judge = CanaryHistory(self.boundary)
 
     async def work(self) -> None:
         """One look at all canaries."""
         if not self._writer.store.table(objects.Service).where(is_checked):
-            self._judge = Judge(self.boundary)
+            self._judge = CanaryHistory(self.boundary)
             return
         now_ms = int(self._clock() * 1000)
         loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())

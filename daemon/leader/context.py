@@ -11,7 +11,7 @@ import grpc
 import trio
 
 from daemon.agent.session.connection import Leader
-from daemon.leader.leadership import Leadership, Leading
+from daemon.leader.leadership import Leadership, Term
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.identity.identity import Identity
@@ -53,7 +53,7 @@ class VoterContext:
     def has_vote(self) -> bool:
         return self.identity.node_id in self.member.status().voters
 
-    def leading(self) -> Leading:
+    def leading(self) -> Term:
         """The leader's services. Raises Refused where this host does not lead."""
         current = self.leadership.current
         if current is None:
@@ -109,7 +109,7 @@ class VoterContext:
             raise Refused(f"host {node.meta.name} is {word}; it cannot be asked", Kind.UNAVAILABLE)
         return node
 
-    async def pass_on(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
+    async def forward_to(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
         """Calls a method of the host-to-host service of a task's node, as `relay` does. A call without a timeout waits
         for a node that is silent. Raises Refused, AioRpcError."""
         if "timeout" not in options:

@@ -20,7 +20,9 @@ def accounting_loop(voter: VoterContext) -> Loop:
         leading = voter.leading()
         await leading.writer.commit(lambda draft: plan_disk_use(draft, leading.sessions.written))
 
-    return Loop("disk use of tenants", beat.CALM_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated)
+    return Loop(
+        "disk use of tenants", beat.IDLE_INTERVAL_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated
+    )
 
 
 def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:

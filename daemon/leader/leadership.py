@@ -14,26 +14,26 @@ from functools import partial
 import trio
 
 from daemon.leader.autoscaler import Autoscaler, scaled
-from daemon.leader.canary import RolloutChecks
-from daemon.leader.clock_jumps.controller import ClockJumps
+from daemon.leader.canary import CanaryController
+from daemon.leader.clock_jumps.controller import ClockJumpController
 from daemon.leader.encryption.plan import is_settled, plan_encryption
 from daemon.leader.faults.controller import FaultController
 from daemon.leader.feature_level.controller import may_rise, raise_feature_level
-from daemon.leader.liveness.controller import Liveness
+from daemon.leader.liveness.controller import LivenessController
 from daemon.leader.liveness.plan import Limits
 from daemon.leader.load_weights.plan import is_weighed, plan_weights
-from daemon.leader.loops import CLOSE_LOOK_S, Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.loops import CLOSE_POLL_S, Failure, Loop, Loops, any_of, changes_to
 from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, relevant
 from daemon.leader.planner_names import ORCHESTRATOR
-from daemon.leader.rebalancer import Rebalancer, in_trouble
+from daemon.leader.rebalancer import Rebalancer, is_under_pressure
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
-from daemon.leader.voters.controller import Voters
+from daemon.leader.voters.controller import VoterController
 from daemon.leader.voters.plan import wanted_count
 from daemon.leader.writer import WAITERS_MAX, Check, Writer
-from daemon.node.clock import TICK_S, WakingTime
+from daemon.node.clock import TICK_S, ProcessClock
 from daemon.node.config.sections import TimingConfig
 from daemon.node.ids import new_id
 from daemon.state.imports import concerns_imports, plan_import_addresses
@@ -57,15 +57,15 @@ BUSY_REPORTS_MIN = 4 * REPORTS_AT_ONCE_MAX
 
 
 @dataclass(frozen=True)
-class Leading:
+class Term:
     """The services of a leader in office."""
 
     sessions: Sessions
     writer: Writer
     failing: Mapping[str, Failure]  # loops, by name
     leases: VolumeLeases
-    liveness: Liveness
-    waking: WakingTime
+    liveness: LivenessController
+    process_clock: ProcessClock
     orchestrator: Orchestrator
     faults: FaultController
     cleanup: contextlib.ExitStack  # closed when the term ends
@@ -74,7 +74,7 @@ class Leading:
         waiting = (
             self.writer.changes_waiting() >= BUSY_CHANGES_MIN or self.sessions.reports_waiting() >= BUSY_REPORTS_MIN
         )
-        return waiting or self.waking.behind
+        return waiting or self.process_clock.behind
 
     def overload(self) -> Overload | None:
         """None while all is well."""
@@ -82,16 +82,16 @@ class Leading:
         if not hold_left_ms and not self.is_busy():
             return None
         return Overload(
-            behind=self.waking.behind,
+            behind=self.process_clock.behind,
             busy=self.is_busy(),
-            pause_left_ms=int(self.waking.pause_left_s * 1000) if self.waking.behind else 0,
+            pause_left_ms=int(self.process_clock.pause_left_s * 1000) if self.process_clock.behind else 0,
             hold_left_ms=hold_left_ms,
             hosts_unheard=self.liveness.unheard,
             hosts_expected=self.liveness.expected,
         )
 
 
-TermLoops = Callable[[Leading], Iterable[Loop]]  # builds a feature's loops, once for each term
+TermLoops = Callable[[Term], Iterable[Loop]]  # builds a feature's loops, once for each term
 
 
 class Leadership:
@@ -108,7 +108,7 @@ class Leadership:
     ) -> None:
         self._address_of = address_of
         self._check = check
-        self.current: Leading | None = None
+        self.current: Term | None = None
         self._member = member
         self._sockets = sockets
         self._node_id = node_id
@@ -179,19 +179,19 @@ class Leadership:
             while True:
                 try:
                     await self._member.read_barrier(BARRIER_TIMEOUT_S)
-                    await self._hold_office(former, of_features)
+                    await self._run_term(former, of_features)
                 except* NotServed as reasons:  # it was elected, and no majority has confirmed it
                     logger.info("this host does not lead yet: %s", reasons.exceptions[0])
                 except* Exception:  # also one that comes in a group with the end of the leadership
                     logger.exception("leading failed; starting over")
                 await trio.sleep(RESTART_BACK_OFF_S)
 
-    async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
+    async def _run_term(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
-        waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
-        sessions = Sessions(writer, waking.now, clock.unix_ms)
+        process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
+        sessions = Sessions(writer, process_clock.now, clock.unix_ms)
         if former is not None:
-            sessions.last_heard_s[former[0]] = waking.now() - (clock.monotonic_s() - former[1])
+            sessions.last_heard_s[former[0]] = process_clock.now() - (clock.monotonic_s() - former[1])
         # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.
         able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
         recovered = len(self._member.status().voters) == 1 < wanted_count(able)
@@ -199,17 +199,17 @@ class Leadership:
         self._has_led, self._former = True, None
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, clock.unix_ms)
-        leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
+        leases = VolumeLeases(writer, process_clock.now, sessions.last_heard_s)
         orchestrator = Orchestrator(writer, clock.unix_ms, RoundFaultBoundary(ORCHESTRATOR))
         faults = FaultController(writer, sessions, loops.boundaries)
-        leading: Leading | None = None
+        leading: Term | None = None
         cleanup = contextlib.ExitStack()
         try:
             async with trio.open_nursery() as nursery:
-                liveness = Liveness(
+                liveness = LivenessController(
                     writer,
                     self._limits,
-                    waking.now,
+                    process_clock.now,
                     nursery,
                     sessions.last_heard_s,
                     sessions.too_old,
@@ -218,11 +218,11 @@ class Leadership:
                     sessions.heartbeats_s,
                     self._address_of,
                 )
-                self.current = leading = Leading(
-                    sessions, writer, loops.failing, leases, liveness, waking, orchestrator, faults, cleanup
+                self.current = leading = Term(
+                    sessions, writer, loops.failing, leases, liveness, process_clock, orchestrator, faults, cleanup
                 )
                 self._notify()
-                nursery.start_soon(waking.run)
+                nursery.start_soon(process_clock.run)
                 for loop in [loop for build in (self._loops, *of_features) for loop in build(leading)]:
                     nursery.start_soon(loops.run, loop)
         finally:
@@ -232,19 +232,27 @@ class Leadership:
                 self.current = None
                 self._notify()
 
-    def _loops(self, leading: Leading) -> list[Loop]:
+    def _loops(self, leading: Term) -> list[Loop]:
         """Everything that a leader does by itself."""
-        writer, sessions, liveness, waking_s = leading.writer, leading.sessions, leading.liveness, leading.waking.now
+        writer, sessions, liveness, process_time_s = (
+            leading.writer,
+            leading.sessions,
+            leading.liveness,
+            leading.process_clock.now,
+        )
         commit, loads = writer.commit, sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
-        voters = Voters(self._member, writer, clock.unix_ms, self._voter_replace_ms)
+        voters = VoterController(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         orchestrator, weighing = leading.orchestrator, RoundFaultBoundary("load balancing")
-        problems = VolumeProblems(writer, waking_s, RoundFaultBoundary("volume problems"))
-        autoscaler, canaries = Autoscaler(writer, loads, waking_s), RolloutChecks(writer, loads, waking_s)
+        problems = VolumeProblems(writer, process_time_s, RoundFaultBoundary("volume problems"))
+        autoscaler, canaries = (
+            Autoscaler(writer, loads, process_time_s),
+            CanaryController(writer, loads, process_time_s),
+        )
 
         async def encrypt() -> float | None:
             await commit(lambda draft: plan_encryption(draft, sessions.cluster_network_revision()))
-            return None if is_settled(writer.store, clock.unix_ms()) else CLOSE_LOOK_S
+            return None if is_settled(writer.store, clock.unix_ms()) else CLOSE_POLL_S
 
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
@@ -281,7 +289,7 @@ class Leadership:
                 boundary=problems.boundary,
             ),
             Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
-            Loop("clock jumps", 1, ClockJumps(writer).work),
+            Loop("clock jumps", 1, ClockJumpController(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
@@ -298,7 +306,11 @@ class Leadership:
                 partial_rounds=True,
             ),
             Loop(
-                "hosts in trouble", 5, rebalancer.relieve, needed=any_of(Node, in_trouble), boundary=rebalancer.relief
+                "hosts in trouble",
+                5,
+                rebalancer.evict,
+                needed=any_of(Node, is_under_pressure),
+                boundary=rebalancer.eviction_boundary,
             ),
             Loop("planner faults", 1, leading.faults.work),
             Loop("imports", 600, lease_imports, wakes=concerns_imports, settle_s=0.05),

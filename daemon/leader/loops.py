@@ -27,7 +27,7 @@ M = TypeVar("M", bound=Message)
 
 BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 5.0
-CLOSE_LOOK_S = 0.25  # between rounds while hosts are waited for
+CLOSE_POLL_S = 0.25  # between rounds while hosts are waited for
 PAUSE_S_MIN = 0.02  # between rounds: what changes meanwhile is looked at together
 PAUSE_S_MAX = 1.0  # that a long round is followed by, because of `share_max`
 

@@ -19,13 +19,13 @@ from proto.process.fault_boundary import RoundFaultBoundary
 if TYPE_CHECKING:
     from daemon.leader.orchestration.balancing.rebalance import Round
 
-LOOK_S = 0.5
-LOOK_S_MAX = 10.0
+POLL_INTERVAL_S = 0.5
+POLL_INTERVAL_S_MAX = 10.0
 AT_ONCE_S_MAX = 0.1  # of one look at services; it goes on where it stopped
 SHARE_MAX = 0.05  # of the time, spent on looking for moves
 
 
-def in_trouble(node: objects.Node) -> bool:
+def is_under_pressure(node: objects.Node) -> bool:
     return left_since_unix_ms(node) is not None
 
 
@@ -33,18 +33,21 @@ class Rebalancer:
     """Of one time in office."""
 
     def __init__(self, writer: Writer, now_unix_ms: Callable[[], int]) -> None:
-        self.boundary, self.relief = RoundFaultBoundary("rebalancing"), RoundFaultBoundary("hosts in trouble")
+        self.boundary, self.eviction_boundary = (
+            RoundFaultBoundary("rebalancing"),
+            RoundFaultBoundary("hosts in trouble"),
+        )
         self._writer = writer
         self._now_unix_ms = now_unix_ms
         self._round: Round | None = None
 
-    async def relieve(self) -> None:
+    async def evict(self) -> None:
         """Moves a few tasks away from hosts in trouble."""
-        if not self._writer.store.table(objects.Node).where(in_trouble):
+        if not self._writer.store.table(objects.Node).where(is_under_pressure):
             return
-        from daemon.leader.orchestration.balancing.eviction import plan_relief
+        from daemon.leader.orchestration.balancing.eviction import plan_eviction
 
-        await self._writer.commit(lambda draft: plan_relief(draft, self.relief))
+        await self._writer.commit(lambda draft: plan_eviction(draft, self.eviction_boundary))
 
     async def work(self) -> float | None:
         """Looks for one move; seconds until the next look, or None where the cluster wants no moves."""
@@ -53,18 +56,18 @@ class Rebalancer:
             self.boundary.reset()
             return None
         began_s = trio.current_time()
-        again_unix_ms = await self._look()
+        again_unix_ms = await self._poll()
         took_s = trio.current_time() - began_s
         pause_s = (again_unix_ms - self._now_unix_ms()) / 1000
-        return min(max(LOOK_S, pause_s, took_s / SHARE_MAX), LOOK_S_MAX)
+        return min(max(POLL_INTERVAL_S, pause_s, took_s / SHARE_MAX), POLL_INTERVAL_S_MAX)
 
-    async def _look(self) -> int:
+    async def _poll(self) -> int:
         # Loads NumPy, as the orchestrator does.
-        from daemon.leader.orchestration.balancing.rebalance import Look, Round, plan_rebalancing
+        from daemon.leader.orchestration.balancing.rebalance import RebalanceResult, Round, plan_rebalancing
 
         ends_s = trio.current_time() + AT_ONCE_S_MAX
 
-        def plan_now(draft: Draft) -> Look:
+        def plan_now(draft: Draft) -> RebalanceResult:
             return plan_rebalancing(draft, self._round or Round(), lambda: trio.current_time() > ends_s, self.boundary)
 
         look = await self._writer.commit(plan_now)

@@ -112,11 +112,11 @@ class Sessions:
     async def serve_serialised(self, node_id: str, receive: Receive, send: Send) -> None:
         """One session, until the host or its connection ends it. Raises Refused for a removed or outdated host."""
         self.require_member(node_id)
-        self._require_office()
+        self._require_leadership()
         first: HostReport | None = await receive()
         if first is None:
             return
-        self._require_office()  # `close` did not know of this session yet
+        self._require_leadership()  # `close` did not know of this session yet
         self._require_level(node_id, first)
         with trio.CancelScope() as scope:
             session = Session(node_id, scope, self._outboxes.open(node_id, first.digests))
@@ -235,7 +235,7 @@ class Sessions:
                 session.notify()
             report = await receive()
 
-    def _require_office(self) -> None:
+    def _require_leadership(self) -> None:
         if self._over:
             raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 

@@ -39,9 +39,9 @@ class VolumeProblems:
 
     def plan(self, draft: Draft) -> None:
         """No operations while no problem begins, changes or ends."""
-        from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
+        from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, VolumeContext, problems_of
 
-        around, now_s = Surroundings(draft.store, draft.now_unix_ms, self._takeovers), self._clock()
+        around, now_s = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers), self._clock()
         if now_s - self._examined_s >= EXAMINE_INTERVAL_S:
             self._examined_s = now_s
             around.examine_takeovers(self.boundary)

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from functools import partial
 
 from daemon.agent.session.connection import Leader
-from daemon.monitoring.alerts.agent import HostSymptoms
+from daemon.monitoring.alerts.agent import AlertAgent
 from daemon.monitoring.alerts.controller import AlertController, alert_metrics
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.host_metrics import HostMetrics
 from daemon.monitoring.events.gaps import fill_gaps
-from daemon.monitoring.history.agent import HistoryRecorder
+from daemon.monitoring.history.agent import HistoryAgent
 from daemon.monitoring.history.archive import Archive
 from daemon.monitoring.history.gathering import Gatherer
 from daemon.monitoring.metrics.cluster import ClusterMetrics
@@ -54,7 +54,7 @@ def doctor(parts: Parts) -> Iterator[Feature]:
 
 def history(parts: Parts) -> Iterator[Feature]:
     archive = Archive(parts.config.host.state_folder / "history")
-    recorder = HistoryRecorder(archive, parts.identity.node_id, parts.view, parts.proxy.traffic, parts.peers)
+    recorder = HistoryAgent(archive, parts.identity.node_id, parts.view, parts.proxy.traffic, parts.peers)
     parts.usage.subscribe(recorder.take)
     yield Feature(
         vital_loops=[archive.close_at_the_end],
@@ -81,7 +81,7 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
-    parts.usage.subscribe(HostSymptoms(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
+    parts.usage.subscribe(AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
     yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
     if (own := parts.voter_parts) is not None:
         voter = own.context

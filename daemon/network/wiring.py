@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterator
 from functools import partial
 
 from daemon.leader.loops import Loop, changes_to
-from daemon.network.addresses.controller import AddressKeeper
-from daemon.network.ingress.certificates.controller import IngressKeeper
-from daemon.network.ingress.jwt_keys.controller import KeySetKeeper
+from daemon.network.addresses.controller import AddressController
+from daemon.network.ingress.certificates.controller import CertificateController
+from daemon.network.ingress.jwt_keys.controller import KeySetController
 from daemon.network.regions.forwarding import crossing_regions
 from daemon.network.sites.relay import plan_relay
 from daemon.network.sites.roster import stored_roster
@@ -21,7 +21,7 @@ from daemon.server.api.control.routes import ControlRoutes
 from daemon.server.api.host.routes import RoutesApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
-from daemon.server.web_page.agent import PageKeeper
+from daemon.server.web_page.agent import WebPageAgent
 from daemon.state.site_rules import is_any_stretched
 from proto import objects_pb2 as objects
 
@@ -45,7 +45,9 @@ def networks(parts: Parts) -> Iterator[Feature]:
 def addresses(parts: Parts) -> Iterator[Feature]:
     if (own := parts.voter_parts) is not None:
         voter = own.context
-        yield Feature(leader_loops=lambda _: [AddressKeeper(voter, parts.machine.run_hook, own.regions.heard_s).loop()])
+        yield Feature(
+            leader_loops=lambda _: [AddressController(voter, parts.machine.run_hook, own.regions.heard_s).loop()]
+        )
 
 
 def routes(parts: Parts) -> Iterator[Feature]:
@@ -56,9 +58,9 @@ def routes(parts: Parts) -> Iterator[Feature]:
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
     )
     if (voter := parts.voter) is not None:
-        yield Feature(leader_loops=lambda _: IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
-        yield Feature(leader_loops=lambda _: [KeySetKeeper(voter).loop()])
-        page = PageKeeper(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
+        yield Feature(leader_loops=lambda _: CertificateController(voter).loops(), control_handlers=[ControlRoutes()])
+        yield Feature(leader_loops=lambda _: [KeySetController(voter).loop()])
+        page = WebPageAgent(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
         yield Feature(side_loops={"web page": page.run})
 
 

@@ -21,7 +21,7 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 1.0  # after a change, during which another one may have been missed
+POLL_INTERVAL_S = 1.0  # after a change, during which another one may have been missed
 LOOK_INTERVAL_S_MIN = 0.1
 TELL_TIMEOUT_S = 1.0
 TOLD_AT_ONCE_MAX = 32
@@ -33,12 +33,12 @@ async def follow_own_address(
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
     """Calls `moved` with each new address until cancelled. `wait_touched` returns when one may have changed."""
-    known, period_s = address(), LOOK_INTERVAL_S
+    known, period_s = address(), POLL_INTERVAL_S
     while True:
         with trio.move_on_at(beat.due(period_s)) as untouched:
             await wait_touched()
         now = address()
-        period_s = beat.CALM_S if untouched.cancelled_caught and now == known else LOOK_INTERVAL_S
+        period_s = beat.IDLE_INTERVAL_S if untouched.cancelled_caught and now == known else POLL_INTERVAL_S
         if now != known:
             logger.warning("this host has the address %s now, before it had %s", now, known)
             known = now

@@ -19,7 +19,7 @@ LATE_TICKS_MIN = 2  # in a row, before this process is behind
 PUNCTUAL_TICKS_MIN = 2  # in a row, before it has caught up
 
 
-class WakingTime:
+class ProcessClock:
     """Seconds, from no particular start. Without a processor for some seconds a leader hears nobody; counted as
     theirs, that silence would take down every host at once, and their tasks with them.
 

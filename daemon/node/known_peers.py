@@ -32,7 +32,7 @@ def has_voter_role(node: objects.Node) -> bool:
     return node.role == objects.NODE_ROLE_VOTER
 
 
-async def keep_peers_known(member: Member) -> None:
+async def sync_raft_peers(member: Member) -> None:
     """Follows the nodes until cancelled. A host that changed its address is dialled at the new one."""
     told: dict[str, Peer] = {}
     async with member.store.watch() as changes:

@@ -8,24 +8,24 @@ from functools import partial
 from daemon.access.audit.exchanges import recorded
 from daemon.monitoring.doctor.raft_status import ControlRaft
 from daemon.node.address_change import follow_own_address, tell_hosts
-from daemon.node.known_peers import has_voter_role, keep_peers_known
-from daemon.operations.backup.data.agent import HostBackups
+from daemon.node.known_peers import has_voter_role, sync_raft_peers
+from daemon.operations.backup.data.agent import BackupAgent
 from daemon.operations.backup.data.controller import BackupController
 from daemon.operations.backup.data.create import BackupMaker
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
 from daemon.operations.backup.data.stored_state import StateWriter
-from daemon.operations.chaos.agent import HostFaults
+from daemon.operations.chaos.agent import ChaosAgent
 from daemon.operations.chaos.controller import ControlChaos
 from daemon.operations.join.auto_join import announce
-from daemon.operations.join.expired_hosts.controller import GoneHosts
+from daemon.operations.join.expired_hosts.controller import ExpiredHostController
 from daemon.operations.join.registration import Registration, is_genuine
 from daemon.operations.join.server import JoinServer, LeaderPlace
-from daemon.operations.maintenance.agent import HostMaintenance, VerifiedParts
-from daemon.operations.maintenance.controller import Maintainer
-from daemon.operations.rotation.agent import Follower
-from daemon.operations.rotation.catch_up import CatchingUp
-from daemon.operations.rotation.controller import RotationDriver
+from daemon.operations.maintenance.agent import MaintenanceAgent, VerifiedParts
+from daemon.operations.maintenance.controller import MaintenanceController
+from daemon.operations.rotation.agent import RotationAgent
+from daemon.operations.rotation.catch_up import CatchUp
+from daemon.operations.rotation.controller import RotationController
 from daemon.operations.rotation.returning_clients import trade_certificate
 from daemon.operations.upgrade.fetching import PackageFetcher
 from daemon.server.api.control.backup import ControlBackup
@@ -69,7 +69,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
     )
     if voter is not None:
         yield Feature(
-            vital_loops=[partial(keep_peers_known, voter.member)],
+            vital_loops=[partial(sync_raft_peers, voter.member)],
             control_handlers=[ControlCluster(), ControlRaft()],
         )
 
@@ -106,7 +106,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
     settings = parts.config.join
     yield Feature(
         starts=[partial(server.run, settings.listen_address, settings.port)],
-        leader_loops=lambda _: [GoneHosts(voter).loop()],
+        leader_loops=lambda _: [ExpiredHostController(voter).loop()],
     )
     if settings.announce:
 
@@ -125,9 +125,9 @@ def rotation(parts: Parts) -> Iterator[Feature]:
         if voter is not None:
             voter.member.moved(parts.places.own_address())
 
-    follower = Follower(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
+    follower = RotationAgent(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
     sockets, port = parts.machine.sockets, parts.config.join.port
-    catching_up = CatchingUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
+    catching_up = CatchUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
         side_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
         followers=[follower.changed],
@@ -135,7 +135,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
     )
     if (own := parts.voter_parts) is not None:
         voter = own.context
-        driver = RotationDriver(voter)
+        driver = RotationController(voter)
         yield Feature(
             side_loops={"cluster key": partial(follower.follow_key, voter.store)},
             leader_loops=lambda _: [driver.loop()],
@@ -157,18 +157,20 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
         parts.view,
         lambda: parts.link.connection.connected,
     )
-    steps = HostMaintenance(parts.machine.programs(), verified, parts.reports, packages)
+    steps = MaintenanceAgent(parts.machine.programs(), verified, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
         side_loops={"pending updates": steps.run},
         host_handlers=[MaintenanceApi(parts.link.leader, steps)],
     )
     if (voter := parts.voter) is not None:
-        yield Feature(leader_loops=lambda _: Maintainer(voter).loops(), control_handlers=[ControlMaintenance()])
+        yield Feature(
+            leader_loops=lambda _: MaintenanceController(voter).loops(), control_handlers=[ControlMaintenance()]
+        )
 
 
 def chaos(parts: Parts) -> Iterator[Feature]:
-    yield Feature(host_handlers=[ChaosApi(HostFaults(parts.runtime, parts.config.garbage.low_percent))])
+    yield Feature(host_handlers=[ChaosApi(ChaosAgent(parts.runtime, parts.config.garbage.low_percent))])
     if parts.voter is not None:
         yield Feature(control_handlers=[ControlChaos()])
 
@@ -184,12 +186,12 @@ def backups(parts: Parts) -> Iterator[Feature]:
 def data_backups(parts: Parts) -> Iterator[Feature]:
     repository, agent = parts.machine.repository, parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
-    maker = BackupMaker(parts.keeper.host, parts.serving, hooks)
-    restorer = Restorer(parts.view, parts.imports, hooks, parts.dump_gate, agent.may_have)
-    own = HostBackups(parts.keeper.host, hooks, maker, restorer, agent.running, agent.settled, repository)
+    maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks)
+    restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have)
+    own = BackupAgent(parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository)
     yield Feature(side_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
     if (voter := parts.voter) is not None:
         state = StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
         controller = BackupController(voter, repository, state)
-        handlers = [ControlDataBackups(controller, repository), ControlBackupChecks(controller.upkeep)]
+        handlers = [ControlDataBackups(controller, repository), ControlBackupChecks(controller.target_maintenance)]
         yield Feature(leader_loops=lambda _: controller.loops(), control_handlers=handlers)

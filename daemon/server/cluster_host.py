@@ -29,7 +29,7 @@ from daemon.operations.rotation.resealing import check_seals
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.features import FEATURES
 from daemon.server.assembly.parts import Parts
-from daemon.server.assembly.voter_directory import Places
+from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
 from proto.process import clock
 from proto.process.side_loops import keep_running
@@ -61,7 +61,7 @@ class ClusterHost:
         self._view = HostView()
         roster = load_roster(identity.folder, identity.cluster_id)
         self._paths = Paths(identity.cluster_id, identity.node_id, self._view, roster)
-        self._places = Places(config, identity, self._view, machine.sockets)
+        self._places = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
         self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
@@ -97,7 +97,7 @@ class ClusterHost:
             await parts.network_agent.remove()
             await tunnel.remove()
             nursery.cancel_scope.cancel()
-        await unmount_all(parts.keeper.host.holds)
+        await unmount_all(parts.host_volumes.host.holds)
         return True
 
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:

@@ -23,14 +23,14 @@ from daemon.node.rpc.access import Gate, Standing
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
 from daemon.operations.join.earlier_state import EarlierState
-from daemon.operations.upgrade.daemon_lifecycle import Life
+from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.assembly.parts import Parts
 from daemon.server.cluster_host import ClusterHost, Running
 from daemon.server.local.api import LocalApi
 from daemon.server.local.disaster import set_aside
 from daemon.server.local.lost_identity import LostIdentity
 from daemon.server.machine import Machine
-from daemon.server.shutdown import say_goodbye
+from daemon.server.shutdown import announce_shutdown
 from proto import objects_pb2 as objects
 from proto.process import clock, durable
 from proto.process.grpc_trio import Portal
@@ -52,7 +52,7 @@ class Fairwayd:
     def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
         self.phase = "new"  # or "starting", "member", "removed"
-        self.life = Life(config.host, machine.versions())
+        self.life = DaemonLifecycle(config.host, machine.versions())
         self.earlier = EarlierState(config, machine.system.machine_id)
         self.lost_identity = LostIdentity(config, machine)
         self.copy_problem = ""  # the identity on disk is another host's, and is not used
@@ -180,7 +180,7 @@ class Fairwayd:
     async def hand_over(self) -> None:
         """Before a stop: the cluster is told, and another voter leads without an election; in bounded time."""
         if self.parts is not None:
-            await say_goodbye(self.parts, self.life)
+            await announce_shutdown(self.parts, self.life)
         if self.parts is not None and self.parts.voter is not None:
             with trio.move_on_after(HAND_OVER_S_MAX):
                 await self.parts.voter.leadership.hand_over()

@@ -7,7 +7,7 @@ import logging
 import trio
 
 from daemon.node.process.systemd import notify
-from daemon.operations.upgrade.daemon_lifecycle import Life
+from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.assembly.parts import Parts
 from daemon.state.tasks import ended
 from proto.nodes_pb2 import DaemonLife
@@ -15,12 +15,12 @@ from proto.rules.levels import COMPOSE_LEVEL
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
 AFTER_DRAIN_S_MAX = 20  # as TimeoutStopSec= of the unit
 
 
-async def say_goodbye(parts: Parts, life: Life) -> None:
+async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
     """In bounded time."""
     view, drain_ms_max = parts.agent.view, parts.config.host.shutdown_drain_ms_max
     stop = DaemonLife.STOP_DAEMON
@@ -32,7 +32,7 @@ async def say_goodbye(parts: Parts, life: Life) -> None:
         return
     stop_id = await life.tell(stop, parts.reports, view, parts.identity.node_id)
     if stop == DaemonLife.STOP_DAEMON:
-        await parts.keeper.renewer.extend(stop_id)
+        await parts.host_volumes.renewer.extend(stop_id)
     if stop == DaemonLife.STOP_HOST_DRAINED:
         await _wait_drained(parts, drain_ms_max / 1000)
 
@@ -49,5 +49,5 @@ async def _wait_drained(parts: Parts, seconds_max: float) -> None:
             logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, left)
             return
         notify(f"EXTEND_TIMEOUT_USEC={AFTER_DRAIN_S_MAX * 1_000_000}\nSTATUS=draining; tasks left: {left}")
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_INTERVAL_S)
     logger.info("this host is drained")

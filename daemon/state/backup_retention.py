@@ -115,14 +115,14 @@ def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
             each.bytes, each.files = each.bytes or noted.bytes, each.files or noted.files
 
 
-def size_words(snapshot: BackupSnapshot) -> str:
+def format_size(snapshot: BackupSnapshot) -> str:
     if snapshot.kind != DUMP:
         return f"{bytes_text(snapshot.bytes)} in {plural(snapshot.files, 'file')}"
     files = f" and {bytes_text(snapshot.bytes - snapshot.dump_bytes)} in {plural(snapshot.files - 1, 'file')}"
     return f"a dump of {bytes_text(_dump_bytes(snapshot))}{files * (snapshot.files > 1)}"
 
 
-def backups_words(snapshots: Sequence[BackupSnapshot]) -> str:
+def format_backups(snapshots: Sequence[BackupSnapshot]) -> str:
     """`snapshots`: oldest first."""
     if len(snapshots) > SHOWN_MAX:
         return f"{len(snapshots)} backups from {utc_text(snapshots[0].unix_ms)} to {utc_text(snapshots[-1].unix_ms)}"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.backup_retention import keeps_less, size_words
+from daemon.state.backup_retention import format_size, keeps_less
 from daemon.state.tenants import advice_on, grant_hint
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
@@ -103,12 +103,12 @@ def is_troubled(status: BackupStatus) -> bool:
     return bool(status.failure or status.owed_since_unix_ms or waits or doubtful)
 
 
-def shrinking_words(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
+def format_shrinking(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
     """What is amiss with a backup that has shrunk, and what to do."""
     before, name = volume.backup_status.before_shrinking, full_name(volume)
     return (
-        f"backup {made.id[:ID_CHARACTERS]} has only {size_words(made)}, and the one of {utc_text(before.unix_ms)} "
-        f"had {size_words(before)}",
+        f"backup {made.id[:ID_CHARACTERS]} has only {format_size(made)}, and the one of {utc_text(before.unix_ms)} "
+        f"had {format_size(before)}",
         f"no backup is removed meanwhile. If data were lost, run `fairway volume restore {name} --backup "
         f"{before.id[:ID_CHARACTERS]}`; if not, run `fairway volume backup {name} --accept-size`",
     )
@@ -124,7 +124,7 @@ def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]
     elif volume.HasField("backup"):
         yield from _problems(status, f"the backup to {volume.backup.target}", f"volume backup {name}", now_unix_ms)
     if status.HasField("before_shrinking") and volume.HasField("backup"):
-        message, advice = shrinking_words(volume, status.good.snapshot)
+        message, advice = format_shrinking(volume, status.good.snapshot)
         yield VolumeProblem(kind=BACKUP_SHRUNK, level=VolumeProblem.LEVEL_WARNING, message=message, advice=advice)
     if (drill := status.drill).result.error and volume.HasField("backup"):
         message = f"the drill of backup {drill.restore.id[:ID_CHARACTERS]} failed: {drill.result.error}"

@@ -144,7 +144,7 @@ def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
     return f"waits until {name} is restored" if volume.HasField("restore") else ""
 
 
-def failover_words(failover: Failover) -> str:
+def format_failover(failover: Failover) -> str:
     loss = f"the last {failover.loss_ms / 1000:.1f} s of changes are lost" if failover.loss_ms else "nothing is lost"
     if failover.unseen_ms:
         loss += f", and up to {failover.unseen_ms / 1000:g} s more if that host kept running"

@@ -25,7 +25,7 @@ def owner_name(spec: objects.ServiceSpec) -> str:
     return spec.container.sharing.processes or spec.container.sharing.ipc or spec.container.network_of
 
 
-def shared_words(spec: objects.ServiceSpec) -> str:
+def format_shared(spec: objects.ServiceSpec) -> str:
     """ "processes", "IPC", "processes and IPC" """
     sharing = spec.container.sharing
     shared = {"processes": sharing.processes, "IPC": sharing.ipc, "network": spec.container.network_of}
@@ -40,7 +40,7 @@ def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
 
 def to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
     """The running task whose namespaces a pending one is to join; or why there is none as yet, in words."""
-    name, shared = owner_name(spec_of(task)), shared_words(spec_of(task))
+    name, shared = owner_name(spec_of(task)), format_shared(spec_of(task))
     owner = owner_service(draft, task)
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"
@@ -64,7 +64,7 @@ def left(draft: Draft, task: objects.Task) -> str:
     if not task.shares_with:
         return ""
     owner = draft.get(objects.Task, task.shares_with)
-    name = f"{owner_name(spec_of(task))}.{task.slot}, whose {shared_words(spec_of(task))} it shares"
+    name = f"{owner_name(spec_of(task))}.{task.slot}, whose {format_shared(spec_of(task))} it shares"
     if owner is None:
         return f"{name}, is gone"
     if ended(owner):

@@ -74,10 +74,10 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
         else:  # nothing says where it came from
             same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
         if same and (filled := sorted(full_name(each) for each in volumes if _filled(each))):
-            new = _volume_words([f"{app.name}/{key}" for key in sorted(keys)])
+            new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
-                f"{_volume_words(filled)}"
+                f"{_format_volume(filled)}"
             )
 
 
@@ -162,7 +162,7 @@ class _Change:
                 sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
                 unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
                 if names := [full_name(each) for each in unused if each is not None and _filled(each)]:
-                    yield f"no task mounts {_volume_words(names)} any more; the data are kept"
+                    yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
     def _passed_over(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
         """New mounts beside volumes that nothing uses, as when the file was changed while the app was down."""
@@ -184,7 +184,7 @@ class _Change:
                 if data.volumes or data.filled or data.anonymous:
                     empty = "" if data.filled else ", which starts empty"
                     yield f"service {name}: {target} gets {data.words}{empty}; no service mounts the data in " + (
-                        _volume_words(unused)
+                        _format_volume(unused)
                     )
 
     def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
@@ -215,7 +215,7 @@ class _Change:
         stored = {name: self._volume(spec, name) for name in names}
         volumes = tuple(full_name(each) if each else f"{self._app}/{name}" for name, each in stored.items())
         subpath = posixpath.normpath(mount.subpath)
-        words = _volume_words(volumes) + (" (one for each host)" if own and follows_hosts(spec) else "")
+        words = _format_volume(volumes) + (" (one for each host)" if own and follows_hosts(spec) else "")
         return _Data(
             (mount.kind, mount.source if own else volumes, own and follows_hosts(spec), subpath),
             f"{subpath} in {words}" if mount.subpath else words,
@@ -249,7 +249,7 @@ def _stem(name: str) -> str:
     return stem if slot.isdecimal() else ""
 
 
-def _volume_words(names: Sequence[str]) -> str:
+def _format_volume(names: Sequence[str]) -> str:
     if len(names) > NAMES_SHOWN_MAX:
         names = [*names[: NAMES_SHOWN_MAX - 1], f"{len(names) - NAMES_SHOWN_MAX + 1} more"]
     return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', NAMES_SHOWN_MAX)}"

@@ -7,11 +7,11 @@ from proto import objects_pb2 as objects
 KIND_WORDS: dict[int, str] = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
 
 
-def kind_word(kind: int) -> str:
+def format_file_kind(kind: int) -> str:
     """ "secret" or "config"."""
     return KIND_WORDS.get(kind, "file")
 
 
 def words_of(mount: objects.FileMount) -> str:
     """ "secret db-password (version 2)"."""
-    return f"{kind_word(mount.kind)} {mount.name} (version {mount.version})"
+    return f"{format_file_kind(mount.kind)} {mount.name} (version {mount.version})"

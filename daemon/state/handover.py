@@ -46,14 +46,14 @@ def waits_for_holder(
         for other in stopping[volume.node_id]:
             own, theirs = mounts_of(task, volume), mounts_of(other, volume)
             if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # nobody minds who else reads
-                return _words(other, nodes, f"both use volume {volume.meta.name}")
+                return _message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
         of_app = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
         for other in _stopping(draft, of_app, task, nodes):
             common = [path for path in data_mounts(spec_of(other)) if any(_overlap(path, own) for own in paths)]
             if common:
-                return _words(other, nodes, f"both use {common[0]} of their host")
+                return _message(other, nodes, f"both use {common[0]} of their host")
     return ""
 
 
@@ -75,7 +75,7 @@ def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node])
 
 def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Why the next task of a slot waits for `before`, which is being stopped."""
-    return _words(before, nodes, "it takes over the data of its volumes without a name")
+    return _message(before, nodes, "it takes over the data of its volumes without a name")
 
 
 def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
@@ -124,7 +124,7 @@ def _overlap(one: str, other: str) -> bool:
     return one == other or one.startswith(f"{other}/") or other.startswith(f"{one}/")
 
 
-def _words(other: objects.Task, nodes: Mapping[str, objects.Node], why: str) -> str:
+def _message(other: objects.Task, nodes: Mapping[str, objects.Node], why: str) -> str:
     name = f"{other.app}/{other.meta.name}"
     state = "been cleaned up" if ended(other) else "ended"
     return f"waits until {name} has {state} on {nodes[other.node_id].meta.name}: {why}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from daemon.state.files import kind_word
+from daemon.state.files import format_file_kind
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message, kind_of_table
@@ -17,7 +17,7 @@ from spec.stored import WORD_OF, WORDS
 
 def kind_word_of(stored: Any) -> str:
     if isinstance(stored, objects.TaskFile):
-        return kind_word(stored.kind)
+        return format_file_kind(stored.kind)
     table = kind_of_message(type(stored)).table
     return WORD_OF.get(table) or table.removesuffix("s").replace("_", "-")
 
@@ -29,7 +29,7 @@ def name_of(stored: Any) -> str:
     return f"{app}/{stored.meta.name}" if app else stored.meta.name
 
 
-def change_word(change: Change) -> str:
+def format_change(change: Change) -> str:
     return CREATED if change.before is None else REMOVED if change.after is None else UPDATED
 
 

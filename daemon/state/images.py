@@ -116,10 +116,10 @@ def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
     for init in container.init_tasks:
         if init.image_digest:
             yield init.image_digest
-    yield from shipped_digests(container)
+    yield from project_file_digests(container)
 
 
-def shipped_digests(container: objects.ContainerSpec) -> Iterator[str]:
+def project_file_digests(container: objects.ContainerSpec) -> Iterator[str]:
     """Of the files of its project."""
     for mount in container.mounts:
         if mount.shipped.digest:
@@ -140,7 +140,7 @@ def next_images(service: objects.Service | None, task: objects.Task) -> list[str
     """Digests of the images that the task lacks to be of its service's present version."""
     if service is None or service.generation == task.generation or task.desired != objects.DESIRED_STATE_RUNNING:
         return []
-    return sorted(digests_of(service).difference(digests_of(task), shipped_digests(service.spec.container)))
+    return sorted(digests_of(service).difference(digests_of(task), project_file_digests(service.spec.container)))
 
 
 def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
@@ -151,7 +151,7 @@ def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
         told = any(next_images(service, task) for task in tasks if not gone(task))
         if not told and not keeps_all_images(store.get(objects.Node, node_id)):
             return False
-    for digest in digests_of(service).difference(shipped_digests(service.spec.container)):
+    for digest in digests_of(service).difference(project_file_digests(service.spec.container)):
         images = store.table(objects.Image).by("manifest", digest)
         if any(image.node_ids for image in images) and not any(node_id in image.node_ids for image in images):
             return True

@@ -13,7 +13,7 @@ PORT_TAKEN = objects.HINDRANCE_PORT_TAKEN
 PER_NODE_MAX = objects.HINDRANCE_PER_NODE_MAX
 DEVICES_HELD = objects.HINDRANCE_DEVICES_HELD
 
-Hindrances = Sequence[objects.Hindrance.ValueType]
+Obstacles = Sequence[objects.Hindrance.ValueType]
 
 # Leaders of release 0.1 store the reason as a sentence only. These phrases are theirs: never change them.
 _OLD_PHRASES = {

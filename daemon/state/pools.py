@@ -86,16 +86,16 @@ class Pools:
             return _has(f"no mkfs.{asked.file_system} or no loop devices", "install it on {host}")
         fitting = [pool for pool in has.pools if _fits(pool, asked)]
         if not fitting:
-            return _has(f"no working {_words(asked)}", "add one to storage.pools in {host}'s fairwayd.toml")
+            return _has(f"no working {_message(asked)}", "add one to storage.pools in {host}'s fairwayd.toml")
         if (granted := self._granted.get(volume.meta.tenant)) is not None:
             fitting = [pool for pool in fitting if pool.name == DEFAULT_POOL or pool.name in granted]
         if not fitting:
             remedy = f"`fairway tenant update {volume.meta.tenant} --pool NAME`"
-            return _has(f"no {_words(asked)} that tenant {volume.meta.tenant} may use", remedy)
+            return _has(f"no {_message(asked)} that tenant {volume.meta.tenant} may use", remedy)
         roomy = [pool for pool in fitting if self.left_bytes(node_id, pool) >= max(asked.size_bytes, 1)]
         if not roomy:
             room = bytes_text(asked.size_bytes) if asked.size_bytes else "room"
-            return _has(f"no {_words(asked)} with {room} left", "remove volumes from {host}, or add a disk")
+            return _has(f"no {_message(asked)} with {room} left", "remove volumes from {host}, or add a disk")
         return (min if asked.driver == BLOCK else max)(roomy, key=lambda pool: self.left_bytes(node_id, pool)).name
 
     def _csi_refusal(self, node: Node, volume: Volume) -> Refusal | None:
@@ -127,7 +127,7 @@ def _fits(pool: Pool, asked: Storage) -> bool:
     return _pool_name(asked) in ("", pool.name) and {*asked.classes} <= {*pool.classes}
 
 
-def _words(asked: Storage) -> str:
+def _message(asked: Storage) -> str:
     parts = [
         "device" if asked.driver == BLOCK else "pool",
         _pool_name(asked),

@@ -182,7 +182,7 @@ def check_volumes(store: Store, tenant: str, more: int) -> None:
     if more and quota.HasField("volumes"):
         used = sum(volume.meta.tenant == tenant for volume in store.table(objects.Volume))
         if used + more > quota.volumes:
-            raise Refused(volumes_words(tenant, quota.volumes, used, more), Kind.EXHAUSTED)
+            raise Refused(format_volumes(tenant, quota.volumes, used, more), Kind.EXHAUSTED)
 
 
 def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
@@ -193,7 +193,7 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
         return ""
     volumes = [volume for volume in draft.volumes() if volume.meta.tenant == tenant]
     if quota.HasField("volumes") and len(volumes) >= quota.volumes:
-        return volumes_words(tenant, quota.volumes, len(volumes), 1)
+        return format_volumes(tenant, quota.volumes, len(volumes), 1)
     services = draft.store.table(objects.Service)
     own = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
     own.storage.CopyFrom(template.storage)
@@ -228,7 +228,7 @@ def _bytes_of(volume: objects.Volume) -> int:
     return volume.storage.size_bytes * (1 + volume.storage.copies + snapshots)
 
 
-def volumes_words(tenant: str, allowed: int, used: int, more: int) -> str:
+def format_volumes(tenant: str, allowed: int, used: int, more: int) -> str:
     return (
         f"{_allows(tenant, plural(allowed, 'volume'))} {used} are there, and {more} more would be made; "
         f"{_remedy(tenant, f'--volumes {used + more}')}"
@@ -240,7 +240,7 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
     if after <= used or not quota.HasField(name) or after <= getattr(quota, name):
         return ""
     field = _FIELDS[name]
-    words, allowed = field.kind.words, amount_words(name, getattr(quota, name))
+    words, allowed = field.kind.words, format_amount(name, getattr(quota, name))
     if name.endswith(("_bytes", "_millis")):
         state = f"{words(used)} is in use, and it takes {words(after - used)}"
         enough = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
@@ -249,7 +249,7 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
     return f"{_allows(tenant, allowed)} {state}; {_remedy(tenant, f'--{field.key} {enough}')}"
 
 
-def amount_words(name: str, amount: int) -> str:
+def format_amount(name: str, amount: int) -> str:
     """Of a field of Quota: "3 tasks"."""
     if name.endswith(("_bytes", "_millis")):
         return f"{amount_text(name, amount)} {_NOUNS[name]}"

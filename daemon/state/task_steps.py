@@ -63,7 +63,7 @@ def stop_task(draft: Draft, task: objects.Task, why: str) -> None:
     if not assigned(task):
         draft.delete(task)
     elif wanted(task):
-        tell_to_stop(draft.edit(task), why)
+        request_stop(draft.edit(task), why)
 
 
 def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = "") -> None:
@@ -76,7 +76,7 @@ def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = 
         create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)
 
 
-def tell_to_stop(task: objects.Task, why: str) -> None:
+def request_stop(task: objects.Task, why: str) -> None:
     """Changes `task` in place."""
     task.interrupted = not ended(task)
     task.desired = objects.DESIRED_STATE_STOPPED

@@ -41,7 +41,7 @@ def set_aside(store: Store) -> dict[str, list[Found]]:
     return found
 
 
-def set_aside_words(name: str, found: list[Found]) -> tuple[str, str]:
+def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
     """What lies where, and what to do."""
     return (
         f"other data of volume {name} were set aside in {places_text(found)}",

@@ -13,7 +13,7 @@ from daemon.server.api.control.images import ControlImages
 from daemon.server.api.control.jobs import ControlJobs
 from daemon.server.api.control.objects import ControlObjects
 from daemon.server.api.control.permissions import ControlPermissions
-from daemon.server.api.control.project_files import ControlShipped
+from daemon.server.api.control.project_files import ControlProjectFiles
 from daemon.server.api.control.registries import ControlRegistries
 from daemon.server.api.control.secrets import ControlFiles
 from daemon.server.api.control.serving import ControlServing
@@ -24,13 +24,13 @@ from daemon.server.api.host.secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
 from daemon.workloads.images.blob_sending import BlobSending
-from daemon.workloads.images.missing.controller import WantedPulls
-from daemon.workloads.images.unused.controller import keep_image_ages
+from daemon.workloads.images.missing.controller import MissingImageController
+from daemon.workloads.images.unused.controller import remove_unused_images
 
 
 def apps(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
-        handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
+        handlers = ControlApps, ControlJobs, ControlProjectFiles, ControlBudgets, ControlPermissions, ControlStandalone
         yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects, ControlTenants, ControlServing)])
 
 
@@ -57,8 +57,8 @@ def images(parts: Parts) -> Iterator[Feature]:
         yield Feature(
             starts=[pulls.offers.run],
             leader_loops=lambda leading: [
-                Loop("image pulls", 2, WantedPulls(own.context, pulls).work, wakes=wakes, settle_s=2),
-                Loop("unused images", 0, partial(keep_image_ages, leading.writer, config.garbage.image_keep_days)),
+                Loop("image pulls", 2, MissingImageController(own.context, pulls).work, wakes=wakes, settle_s=2),
+                Loop("unused images", 0, partial(remove_unused_images, leading.writer, config.garbage.image_keep_days)),
             ],
             control_handlers=[
                 ControlImages(store, parts.images.changed, pulls),

@@ -198,7 +198,7 @@ class Upstream:
 
     async def _follow_host(self) -> None:
         while not self._fixed:
-            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else beat.CALM_S)
+            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else beat.IDLE_INTERVAL_S)
             self._in_use = False
             text = await trio.to_thread.run_sync(read_resolv_conf, self._file)
             self._servers = nameservers(text)

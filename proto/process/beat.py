@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import trio
 
-CALM_S = 10.0  # the period of a look whose last round found nothing to watch closely
+IDLE_INTERVAL_S = 10.0  # the period of a look whose last round found nothing to watch closely
 
 
 def due(period_s: float) -> float:
@@ -16,9 +16,9 @@ def due(period_s: float) -> float:
     return ((now + period_s / 10) // period_s + 1) * period_s if period_s > 0 else now
 
 
-def until_calm_s() -> float:
-    """Seconds until the next beat of CALM_S."""
-    return due(CALM_S) - trio.current_time()
+def until_idle_beat_s() -> float:
+    """Seconds until the next beat of IDLE_INTERVAL_S."""
+    return due(IDLE_INTERVAL_S) - trio.current_time()
 
 
 async def sleep(period_s: float) -> None:

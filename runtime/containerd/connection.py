@@ -295,7 +295,7 @@ class Connection:
 
     async def _until_doubt(self) -> None:
         """Until the next calm beat, or until a call is slow."""
-        with trio.move_on_at(beat.due(beat.CALM_S)):
+        with trio.move_on_at(beat.due(beat.IDLE_INTERVAL_S)):
             while True:
                 if not self._under_way:
                     await self._calling.park()

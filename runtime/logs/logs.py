@@ -229,7 +229,7 @@ class TaskLogs:
         live = self._live.get(task_id)
         if live is None and (held := self._held.get(task_id)) is not None:
             parts = (part for container_id, part in self._live.items() if log_ids.task_of(container_id) == task_id)
-            return next((part.changed for part in parts), held)
+            return next((part.changed.next for part in parts), held)
         return live.changed.next if live else None
 
     async def ids(self) -> Sequence[str]:

@@ -10,8 +10,8 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from daemon.leader.liveness.plan import Signs
-from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.liveness.plan import LivenessSignals
+from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.state.draft import Draft
@@ -35,7 +35,7 @@ IMAGE = "docker.io/library/web:1"
 class ClusterModel:
     def __init__(self, node_count: int = 3) -> None:
         self.store = Store()
-        self.agenda = Agenda(self.store, slice_weight_max=math.inf)
+        self.work_queue = WorkQueue(self.store, slice_weight_max=math.inf)
         self.now_unix_ms = 1_000_000
         self._ids = itertools.count(1)
         self.batches: list[ChangeBatch] = []
@@ -106,15 +106,15 @@ class ClusterModel:
         self.apply(builder)
         return reply
 
-    def heard(self, last_heard_s: dict[str, float], now_s: float, first: bool = False) -> Signs:
+    def heard(self, last_heard_s: dict[str, float], now_s: float, first: bool = False) -> LivenessSignals:
         """What a leader knows that took office at 0, and whose probes have all failed just now."""
         unanswered_s = {node.meta.id: now_s for node in self.store.table(objects.Node)}
-        return Signs(last_heard_s, 0.0, first=first, unanswered_s=unanswered_s)
+        return LivenessSignals(last_heard_s, 0.0, first=first, unanswered_s=unanswered_s)
 
     def plan(self) -> Pass:
         """One pass of the orchestrator, applied. The full pass must come to the same."""
-        planned = checked_plan(self.agenda, Draft(self.store, self.now_unix_ms, self.new_id))
-        self.agenda.committed(planned)
+        planned = checked_plan(self.work_queue, Draft(self.store, self.now_unix_ms, self.new_id))
+        self.work_queue.committed(planned)
         if len(planned.builder):
             self.apply(planned.builder)
         return planned
@@ -181,7 +181,7 @@ class ClusterModel:
         for _ in range(rounds_max):
             planned = self.plan()
             moved = self.host_step()
-            if not len(planned.builder) and not moved and self.agenda.wake_at_unix_ms is None:
+            if not len(planned.builder) and not moved and self.work_queue.wake_at_unix_ms is None:
                 return
             self.now_unix_ms += step_ms
         raise AssertionError("the cluster does not come to rest")

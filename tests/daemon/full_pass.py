@@ -11,15 +11,15 @@ from functools import partial
 
 from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.services import clean_slots
-from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.state.draft import Draft
 from tests.daemon.plans import Pass, run_pass
 
-_plan_of = Agenda.plan  # the simulated cluster replaces it
+_plan_of = WorkQueue.plan  # the simulated cluster replaces it
 
 
 @contextlib.contextmanager
-def _calm_slots_from(tasks: float) -> Iterator[None]:
+def _clean_slots_from(tasks: float) -> Iterator[None]:
     before, clean_slots.TASKS_MIN = clean_slots.TASKS_MIN, tasks
     try:
         yield
@@ -27,7 +27,7 @@ def _calm_slots_from(tasks: float) -> Iterator[None]:
         clean_slots.TASKS_MIN = before
 
 
-def checked_plan(agenda: Agenda, draft: Draft) -> Pass:
+def checked_plan(work_queue: WorkQueue, draft: Draft) -> Pass:
     """The agenda's next plan, with the wake-up time of the full one."""
     drawn: list[str] = []
     now_unix_ms, new_id = draft.now_unix_ms, draft.new_id
@@ -36,14 +36,14 @@ def checked_plan(agenda: Agenda, draft: Draft) -> Pass:
         drawn.append(new_id())
         return drawn[-1]
 
-    store, draft.new_id = agenda.store, draw
-    with _calm_slots_from(0):
-        planned = run_pass(partial(_plan_of, agenda), draft)
-    if agenda.in_round or planned.more:
+    store, draft.new_id = work_queue.store, draw
+    with _clean_slots_from(0):
+        planned = run_pass(partial(_plan_of, work_queue), draft)
+    if work_queue.in_round or planned.more:
         return planned
-    with _calm_slots_from(math.inf):
+    with _clean_slots_from(math.inf):
         ids = itertools.chain(drawn, map("missed-{}".format, itertools.count()))
-        full = run_pass(plan, Draft(store, now_unix_ms, ids.__next__), boundary=agenda.boundary)
+        full = run_pass(plan, Draft(store, now_unix_ms, ids.__next__), boundary=work_queue.boundary)
     ours, theirs = (
         {(change.table, change.id): change.after for change in each.builder.changes(store.get)}
         for each in (planned, full)
@@ -53,6 +53,6 @@ def checked_plan(agenda: Agenda, draft: Draft) -> Pass:
             f"of {key}, the agenda's pass writes {ours.get(key, 'nothing')}, the full one {theirs.get(key, 'nothing')}"
         )
     if full.wake_at_unix_ms is not None:
-        wakes = (planned.wake_at_unix_ms, *(agenda.unrest_of(each).wake_at_unix_ms for each in full.planned))
+        wakes = (planned.wake_at_unix_ms, *(work_queue.pending_work_of(each).wake_at_unix_ms for each in full.planned))
         assert any(each is not None and each <= full.wake_at_unix_ms for each in wakes), "the agenda misses a time"
     return replace(planned, wake_at_unix_ms=full.wake_at_unix_ms)

@@ -37,7 +37,7 @@ class Entered(Fairwayd):
 def identity(monkeypatch: pytest.MonkeyPatch) -> object:
     """What is found on disk."""
     found = object()
-    monkeypatch.setattr("daemon.server.local.lost_identity.load_mended", lambda _folder: found)
+    monkeypatch.setattr("daemon.server.local.lost_identity.load_repaired", lambda _folder: found)
     return found
 
 

@@ -14,7 +14,7 @@ from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
 from daemon.monitoring.metrics.routes import route_metrics
 from daemon.node.host import disk_calls
 from daemon.node.host.counters import block_devices, uplinks
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.metrics import Registry, Sample, family
 from net.proxy.traffic import Counts
 from proto.doctor_pb2 import FINDING_LEVEL_WARNING
@@ -56,7 +56,7 @@ def test_bytes_are_counted_on_one_device_only(tmp_path: Path) -> None:
 
 
 def test_a_taken_metrics_port_is_only_a_warning() -> None:
-    (finding,) = neighbour_findings(Neighbours(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
+    (finding,) = neighbour_findings(OtherPrograms(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
     assert finding.level == FINDING_LEVEL_WARNING and "nginx" in str(finding)
 
 

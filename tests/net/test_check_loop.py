@@ -12,7 +12,7 @@ from net import check_loop
 from net.check_loop import CHECK_EVERY_SECONDS, CHECK_SECONDS_MAX, CheckLoop
 from net.errors import NetworkError
 from net.model import Counters
-from proto.process.beat import CALM_S
+from proto.process.beat import IDLE_INTERVAL_S
 
 
 def refuse(*_: object) -> None:
@@ -53,7 +53,7 @@ def test_a_check_that_fails_is_repeated_soon_and_less_and_less_often(monkeypatch
 
 @pytest.mark.parametrize(
     ("repaired", "encrypted", "seconds"),
-    [([], False, CALM_S), (["a route"], False, CHECK_EVERY_SECONDS), ([], True, CHECK_EVERY_SECONDS)],
+    [([], False, IDLE_INTERVAL_S), (["a route"], False, CHECK_EVERY_SECONDS), ([], True, CHECK_EVERY_SECONDS)],
 )
 def test_checks_are_rare_only_while_the_kernel_reports_all_changes(
     repaired: list[str], encrypted: bool, seconds: float
@@ -84,7 +84,7 @@ def test_a_check_begins_within_a_second_of_a_change(check_seconds: float) -> Non
         loop = CheckLoop("unused", check, Counters(), lambda: False)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop._check_forever)
-            for pause_seconds in (0.0, 0.0, 0.1, 2.5 * CALM_S):
+            for pause_seconds in (0.0, 0.0, 0.1, 2.5 * IDLE_INTERVAL_S):
                 await trio.sleep(check_seconds + pause_seconds)
                 count = len(starts)
                 loop._changed_outside.set()
@@ -101,14 +101,14 @@ def test_a_waiter_hears_of_a_change_that_follows_a_periodic_check() -> None:
     loop = CheckLoop("unused", trio.lowlevel.checkpoint, Counters(), lambda: False)
 
     async def touch() -> None:
-        await trio.sleep(2.5 * CALM_S)
+        await trio.sleep(2.5 * IDLE_INTERVAL_S)
         loop._changed_outside.set()
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop._check_forever)
             nursery.start_soon(touch)
-            with trio.fail_after(2.5 * CALM_S + 0.1):
+            with trio.fail_after(2.5 * IDLE_INTERVAL_S + 0.1):
                 await loop.wait_touched()
             nursery.cancel_scope.cancel()
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from daemon.network.ingress.certificates.issuing import workload_identity
 from daemon.network.ingress.plan import ProxyView
-from daemon.node.host.reachability import Reach
+from daemon.node.host.reachability import Reachability
 from daemon.node.host.view import HostView
 from daemon.node.identity.certificates import CertificateAuthority
 from daemon.state.exports import entry_for, name_of
@@ -98,7 +98,7 @@ class Region:
         )
         peer = PeerRegion(name=self.name, cluster_id=self.name, ca_pem=pem, gateways=gateways, round_trip_ms=distance)
         yield HostItem(key=f"region/{self.name}", region=peer)
-        view, reach = self.own_view(), Reach("proxy")
+        view, reach = self.own_view(), Reachability("proxy")
         reach.follow(view)
         for _, item in view.items_of("frontend"):
             if (entry := entry_for(item.frontend, other.name, reach.policies, reach.networks)).ports:

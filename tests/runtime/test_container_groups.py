@@ -12,7 +12,7 @@ import trio
 from daemon.agent.load.agent import LoadAgent
 from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
-from daemon.operations.chaos.agent import HostFaults
+from daemon.operations.chaos.agent import ChaosAgent
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import HoldFaultRequest, TaskFault
@@ -123,7 +123,7 @@ def test_a_cpu_fault_joins_the_group_of_the_first_process(settings: RuntimeSetti
 
             fault = TaskFault(kind=TaskFault.KIND_CPU, workers=1, duration_ms=60_000)
             with trio.CancelScope() as scope:
-                await HostFaults(runtime, 90).hold(HoldFaultRequest(task_id=container_id, fault=fault), begun)
+                await ChaosAgent(runtime, 90).hold(HoldFaultRequest(task_id=container_id, fault=fault), begun)
             assert len(members) == 3, "process 1, the fault's shell and its worker"
 
     drive(settings, body)

@@ -199,7 +199,7 @@ def test_a_canary_whose_check_cannot_be_judged_holds_up_no_other(
     for name in ("odd", "shop"):
         single.deploy(canary(name, 1))
     with monkeypatch.context() as patches:
-        break_planner(patches, "daemon.leader.canary.look_at", "odd")
+        break_planner(patches, "daemon.leader.canary.evaluate_canary", "odd")
         single.deploy(canary("odd", 2), "-d")
         single.deploy(canary("shop", 2))
         assert faults(single) == [("canaries", ODD)]

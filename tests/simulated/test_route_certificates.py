@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from daemon.network.ingress.certificates.controller import IngressKeeper
+from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.network.ingress.certificates.order_shares import Limited
 from proto.http_pb2 import Certificate, Issuer
 from tests.ingress.pem_files import MIDDLE, make
@@ -35,7 +35,9 @@ def acme(monkeypatch):
     async def advice(*_):
         return None, 0
 
-    monkeypatch.setattr(IngressKeeper, "_with_acme", lambda _, work: work(SimpleNamespace(order=order, advice=advice)))
+    monkeypatch.setattr(
+        CertificateController, "_with_acme", lambda _, work: work(SimpleNamespace(order=order, advice=advice))
+    )
     return server
 
 

@@ -94,7 +94,7 @@ class Host:
             self._serve(hold)
 
     def _learn(self, index: int) -> None:
-        """As VolumeKeeper does."""
+        """As HostVolumes does."""
         self.seen, self._complete = index, True
         own = self.view.node_id == self.id
         self.plan.follow({ID: self.view.claim} if own else {})

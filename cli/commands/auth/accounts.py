@@ -50,13 +50,13 @@ def _lifetime_or_never_ms(name: str, text: str) -> int:
     return 0 if text.lower() == "never" else option_duration_ms(name, text, needs_unit=True)
 
 
-def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountRequest) -> api.CreateAccountReply:
+def _create(options: argparse.Namespace, operation: str, request: api.CreateAccountRequest) -> api.CreateAccountReply:
     request.name = options.name
     request.grant.CopyFrom(grant_of(options))
     request.addresses.extend(parse_address("--address", text) for text in options.address)
     cluster = connect(options)
     cluster.tenant = ""
-    reply = cluster.ask(asked).CreateAccount(request)
+    reply = cluster.ask(operation).CreateAccount(request)
     for warning in reply.warnings:
         output.warn(warning)
     return reply

@@ -32,19 +32,19 @@ def create(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    asked, settings = f"update provider {options.name}", _settings(options)
+    operation, settings = f"update provider {options.name}", _settings(options)
     if options.new_link:
         settings["sealed_session_key"] = b""  # the leader chooses it
     if not settings:
-        raise CommandFailed(asked, "give at least one setting to change", EXIT_USAGE)
-    return _set(options, api.SetProviderRequest(provider=OidcProvider(**settings), update=settings), asked)
+        raise CommandFailed(operation, "give at least one setting to change", EXIT_USAGE)
+    return _set(options, api.SetProviderRequest(provider=OidcProvider(**settings), update=settings), operation)
 
 
-def _set(options: argparse.Namespace, request: api.SetProviderRequest, asked: str) -> int:
+def _set(options: argparse.Namespace, request: api.SetProviderRequest, operation: str) -> int:
     request.provider.meta.name, request.skip_check = options.name, options.no_check
     for text in options.address:
         exchange.parse_address("--address", text)
-    return _show(options, connect(options).ask(asked).SetProvider(request))
+    return _show(options, connect(options).ask(operation).SetProvider(request))
 
 
 def _settings(options: argparse.Namespace) -> dict[str, Any]:

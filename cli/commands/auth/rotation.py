@@ -43,24 +43,24 @@ def status(options: argparse.Namespace) -> int:
     return _show(options, connect(options), "show the rotation")
 
 
-def _rotate(options: argparse.Namespace, asked: str, request: StartRotationRequest) -> int:
+def _rotate(options: argparse.Namespace, operation: str, request: StartRotationRequest) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     request.request_id = secrets.token_hex(13)
     request.skip_nodes.extend(options.skip)
     cluster = connect(options)
-    number = _start(cluster, asked, request)
+    number = _start(cluster, operation, request)
     if not options.detach:
         try:
-            _wait(cluster, asked, number, timeout_ms)
+            _wait(cluster, operation, number, timeout_ms)
         except KeyboardInterrupt:
             _say("\nDetached. It continues; see: fairway auth rotation")
             return EXIT_INTERRUPTED
-    return _show(options, cluster, asked)
+    return _show(options, cluster, operation)
 
 
-def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
+def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> int:
     """Returns the rotation's number. An operator's context gets a new key, as the old one may have been stolen too."""
-    cluster.open(asked)
+    cluster.open(operation)
     folder, name, key = cluster.target.folder, cluster.target.context, keys.new_private_key()
     if request.ca and folder is not None and cluster.target.refresh is None and cluster.target.pem:
         try:
@@ -68,8 +68,8 @@ def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
             request.operator_request_pem = keys.certificate_request_pem(key)
         except CommandFailed as failure:
             if request.stolen:
-                raise CommandFailed(asked, f"context {name} could not take a new key: {failure}") from failure
-    reply = _with_retries(cluster, lambda: cluster.read(asked).StartRotation(request))
+                raise CommandFailed(operation, f"context {name} could not take a new key: {failure}") from failure
+    reply = _with_retries(cluster, lambda: cluster.read(operation).StartRotation(request))
     if reply.was_running:
         _say("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
@@ -78,12 +78,12 @@ def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
     return reply.rotation.number
 
 
-def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
+def _wait(cluster: Cluster, operation: str, number: int, timeout_ms: int) -> None:
     deadline_s = time.monotonic() + timeout_ms / 1000
     phase, phase_since_s, said = Rotation.PHASE_UNSPECIFIED, 0.0, ""
     while True:
         time.sleep(POLL_SECONDS)
-        reply = _with_retries(cluster, lambda: cluster.read(asked).GetRotation(GetRotationRequest()))
+        reply = _with_retries(cluster, lambda: cluster.read(operation).GetRotation(GetRotationRequest()))
         if reply.rotation.number != number or reply.rotation.phase == Rotation.PHASE_DONE:
             return
         if reply.rotation.phase != phase:
@@ -97,7 +97,7 @@ def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
         if time.monotonic() > deadline_s:
             hint = f" {waiting} To go on without a host, repeat the command with --skip NODE." if waiting else ""
             raise CommandFailed(
-                asked, f"not done after {words.exact_duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
+                operation, f"not done after {words.exact_duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
             )
 
 
@@ -114,8 +114,8 @@ def _with_retries(cluster: Cluster, call: Callable[[], T]) -> T:
         cluster.reconnect()
 
 
-def _show(options: argparse.Namespace, cluster: Cluster, asked: str) -> int:
-    reply = cluster.read(asked).GetRotation(GetRotationRequest(exposed=True))
+def _show(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
+    reply = cluster.read(operation).GetRotation(GetRotationRequest(exposed=True))
     return output.print_result(options, reply, "\n".join([*_summary(reply), *_exposed(reply)]))
 
 

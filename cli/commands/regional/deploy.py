@@ -130,13 +130,13 @@ def _heading(wave: Wave) -> str:
 
 
 def _plan(wave: Wave, stream: TextIO) -> control_pb2.PlanAppReply:
-    asked, request = f"plan {wave.app}", deepcopy(wave.request)
+    operation, request = f"plan {wave.app}", deepcopy(wave.request)
     with named_failures(wave.region):
-        single.require_files_known(wave.cluster, asked, request.app)
-        single.ship_files(wave.cluster, asked, wave.project, request.app, stream, plan_only=True)
+        single.require_app_supported(wave.cluster, operation, request.app)
+        single.ship_files(wave.cluster, operation, wave.project, request.app, stream, plan_only=True)
         request.images_to_build.extend(images_to_build(wave.project.model, request.app, wave.cluster))
         with single.with_line(wave.project):
-            return wave.cluster.read(asked).PlanApp(request)
+            return wave.cluster.read(operation).PlanApp(request)
 
 
 def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], stream: TextIO) -> None:
@@ -160,14 +160,14 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
 
 
 def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, *, detach: bool) -> None:
-    asked = f"deploy {wave.app}"
+    operation = f"deploy {wave.app}"
     try:
         wave.before = services_of(wave.cluster, wave.app)
         reply = single.send(wave.cluster, wave.project, wave.request)
     except KeyboardInterrupt:
-        raise CommandFailed(asked, "interrupted", EXIT_INTERRUPTED) from None
+        raise CommandFailed(operation, "interrupted", EXIT_INTERRUPTED) from None
     if reply.plan.other_project and not wave.request.take_over:
-        raise CommandFailed(asked, f"since it was planned, {from_elsewhere(wave.app, reply.plan)}", EXIT_OVERTAKEN)
+        raise CommandFailed(operation, f"since it was planned, {from_elsewhere(wave.app, reply.plan)}", EXIT_OVERTAKEN)
     wave.reply, wave.state = reply, "started"
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
     print("\n".join([heading, *removed(reply.plan)]), file=stream)
@@ -177,7 +177,7 @@ def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, 
         return
     following = single.following_of(wave.request, reply, settle_ms)
     if following.follow(wave.cluster, timeout_ms, Live(stream), f"Deployed {wave.app} in {wave.region}") != EXIT_OK:
-        raise CommandFailed(asked, "interrupted; later regions were not started", EXIT_INTERRUPTED)
+        raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 
 

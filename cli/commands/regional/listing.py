@@ -69,11 +69,11 @@ def _each(
     return failures
 
 
-def conclude(asked: str, names: Sequence[str], failures: dict[str, CommandFailed]) -> int:
+def conclude(operation: str, names: Sequence[str], failures: dict[str, CommandFailed]) -> int:
     """An app need not be in every region. Raises CommandFailed if a region is missing from the output."""
     if len(failures) < len(names):
         failures = {name: failure for name, failure in failures.items() if not is_not_found(failure)}
     if not failures:
         return EXIT_OK
     message = "; ".join(about_region(name, failure) for name, failure in failures.items())
-    raise CommandFailed(asked, message, max(failure.exit_code for failure in failures.values()))
+    raise CommandFailed(operation, message, max(failure.exit_code for failure in failures.values()))

@@ -17,7 +17,7 @@ from cli.regions import chosen_regions, in_region, list_regions, named_failures
 
 
 def load(options: argparse.Namespace) -> int:
-    home, asked = connect(options), f"load the image {options.file}"
+    home, operation = connect(options), f"load the image {options.file}"
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
     loaded: list[dict[str, Any]] = []
@@ -28,12 +28,12 @@ def load(options: argparse.Namespace) -> int:
             try:
                 shutil.copyfileobj(pipe, file)
             except OSError as error:
-                raise CommandFailed(asked, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
+                raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
         for name in names:
             file.seek(0)
             chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
             with in_region(home, name, listed) as there, named_failures(name):
-                reply = image_archives.load(there, asked, f"read {options.file}", chunks, options.name)
+                reply = image_archives.load(there, operation, f"read {options.file}", chunks, options.name)
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")
             for image in reply.images:

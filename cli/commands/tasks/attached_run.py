@@ -31,21 +31,21 @@ def check(options: argparse.Namespace) -> None:
         raise CommandFailed("run", "standard input is not a terminal; remove -t", EXIT_USAGE)
 
 
-def attach(options: argparse.Namespace, cluster: Cluster, asked: str, app: str, service: str, revision: int) -> int:
+def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: str, service: str, revision: int) -> int:
     """Waits for the task, which waits for this; its exit status. Once this has ended, so does the task."""
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
     deadline_s = time.monotonic() + (timeout_ms / 1000 or _EVER_S)
-    late = CommandFailed(asked, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT)
+    late = CommandFailed(operation, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT)
     try:
-        task = _placed_task(cluster, asked, app, service, revision, deadline_s)
+        task = _placed_task(cluster, operation, app, service, revision, deadline_s)
     except WaitedTooLong:
         raise late from None
     if ended(task):
-        return _not_started(asked, task)
+        return _not_started(operation, task)
     start = host_pb2.ExecStart(task_id=task.meta.id, attach=True, tty=options.tty, stdin=options.interactive)
     session = Session(
         connect(options),
-        asked,
+        operation,
         start,
         at_terminal=options.tty,
         ended_by_signals=not (options.interactive or options.tty),
@@ -59,10 +59,10 @@ def attach(options: argparse.Namespace, cluster: Cluster, asked: str, app: str, 
         if failure.exit_code != EXIT_FAILED:
             raise
         # It may have failed before this was attached.
-        latest = _latest(cluster, asked, app, service)
+        latest = _latest(cluster, operation, app, service)
         if latest is None or latest.status.state != objects_pb2.TASK_STATE_FAILED or latest.status.started_unix_ms:
             raise
-        return _not_started(asked, latest)
+        return _not_started(operation, latest)
     finally:
         timer.cancel()
     if session.left and status == EXIT_TIMED_OUT:
@@ -70,28 +70,28 @@ def attach(options: argparse.Namespace, cluster: Cluster, asked: str, app: str, 
     return status
 
 
-def _not_started(asked: str, task: objects_pb2.Task) -> int:
-    raise CommandFailed(asked, task.status.message or "it failed", task.status.exit_code or EXIT_NOT_STARTED)
+def _not_started(operation: str, task: objects_pb2.Task) -> int:
+    raise CommandFailed(operation, task.status.message or "it failed", task.status.exit_code or EXIT_NOT_STARTED)
 
 
-def _latest(cluster: Cluster, asked: str, app: str, service: str) -> objects_pb2.Task | None:
+def _latest(cluster: Cluster, operation: str, app: str, service: str) -> objects_pb2.Task | None:
     request = control_pb2.ListTasksRequest(app=app, service=service, all=True)
-    reply = cluster.read(asked).ListTasks(request)
+    reply = cluster.read(operation).ListTasks(request)
     return reply.tasks[0] if reply.tasks else None
 
 
 def _placed_task(
-    cluster: Cluster, asked: str, app: str, service: str, revision: int, deadline_s: float
+    cluster: Cluster, operation: str, app: str, service: str, revision: int, deadline_s: float
 ) -> objects_pb2.Task:
     """The one task of the service, once it has a host or has ended; says what it waits for. Raises CommandFailed,
     WaitedTooLong."""
     watched = control_pb2.ListTasksRequest(app=app, service=service, all=True)
     said = ""
-    for listing in watch_tasks(cluster, asked, watched, deadline_s):
+    for listing in watch_tasks(cluster, operation, watched, deadline_s):
         if listing.revision < revision:
             continue
         if not listing.services:
-            raise CommandFailed(asked, "it was removed before it started")
+            raise CommandFailed(operation, "it was removed before it started")
         if not listing.tasks:
             continue
         task = listing.tasks[0]
@@ -100,4 +100,4 @@ def _placed_task(
         if task.status.message and reason(task) != said:
             said = reason(task)
             print(f"fairway: {said}", file=sys.stderr)
-    raise CommandFailed(asked, "it was never scheduled on a host")
+    raise CommandFailed(operation, "it was never scheduled on a host")

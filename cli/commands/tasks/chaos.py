@@ -53,7 +53,7 @@ def _count(name: str, value: int) -> int:
 
 
 def _run(options: argparse.Namespace, fault: TaskFault) -> int:
-    asked = f"experiment on {options.service}"
+    operation = f"experiment on {options.service}"
     fault.duration_ms = option_duration_ms("--for", options.duration)
     request = RunChaosRequest(
         service=options.service,
@@ -62,10 +62,10 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
         recovery_ms_max=option_duration_ms("--recovery", options.recovery, 0),
     )
     if problem := _check(options.check):
-        raise CommandFailed(asked, f"{problem} before the experiment; nothing was done")
+        raise CommandFailed(operation, f"{problem} before the experiment; nothing was done")
     report, code = ChaosReport(service=options.service, fault=fault), EXIT_FOUND_BROKEN
     try:
-        problem = _follow(options, asked, request, report)
+        problem = _follow(options, operation, request, report)
     except KeyboardInterrupt:
         problem, code = "interrupted", EXIT_INTERRUPTED
     except CommandFailed as failure:
@@ -79,10 +79,10 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
     return EXIT_OK if report.outcome == ChaosReport.OUTCOME_PASSED else code
 
 
-def _follow(options: argparse.Namespace, asked: str, request: RunChaosRequest, report: ChaosReport) -> str:
+def _follow(options: argparse.Namespace, operation: str, request: RunChaosRequest, report: ChaosReport) -> str:
     """Keeps `report` up to date until the experiment ends, or until the check fails: then says how."""
     timeout_s = (request.fault.duration_ms + request.recovery_ms_max) / 1000 + OVERTIME_S_MAX
-    replies = connect(options).stream(asked, lambda control: control.RunChaos(request, timeout=timeout_s))
+    replies = connect(options).stream(operation, lambda control: control.RunChaos(request, timeout=timeout_s))
     check_at_s = 0.0
     with contextlib.closing(replies):
         for reply in replies:

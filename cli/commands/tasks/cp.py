@@ -48,19 +48,19 @@ def cp(options: argparse.Namespace) -> int:
     if bool(source.task) == bool(destination.task):
         message = "one of SOURCE and DESTINATION must be TASK:PATH, and the other a path here or -"
         raise CommandFailed("cp", message, EXIT_USAGE)
-    asked = f"copy {options.source} to {options.destination}"
+    operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
     try:
         if source.task:
-            said = _Download(cluster, asked, options).run(source, destination.path)
+            said = _Download(cluster, operation, options).run(source, destination.path)
         else:
-            said = _Upload(cluster, asked, options).run(source.path, destination)
+            said = _Upload(cluster, operation, options).run(source.path, destination)
     except CopyRefused as error:
-        raise CommandFailed(asked, str(error)) from error
+        raise CommandFailed(operation, str(error)) from error
     except OSError as error:
         if isinstance(error, BrokenPipeError):
             raise
-        raise CommandFailed(asked, f"{error.filename or options.destination}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"{error.filename or options.destination}: {error.strerror or error}") from error
     finally:
         cluster.close()
     if said and not options.quiet:
@@ -69,9 +69,9 @@ def cp(options: argparse.Namespace) -> int:
 
 
 class _Upload:
-    def __init__(self, cluster: Cluster, asked: str, options: argparse.Namespace) -> None:
+    def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = asked
+        self._asked = operation
         self._options = options
         self._failure: Exception | None = None
 
@@ -121,9 +121,9 @@ class _Upload:
 
 
 class _Download:
-    def __init__(self, cluster: Cluster, asked: str, options: argparse.Namespace) -> None:
+    def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = asked
+        self._asked = operation
         self._options = options
 
     def run(self, source: Place, path: str) -> str:

@@ -53,28 +53,30 @@ def run(options: argparse.Namespace) -> int:
     return Session(cluster, f"exec in {task.app}/{task.meta.name}", start, at_terminal=options.tty).run()
 
 
-def given_environment(asked: str, given: Sequence[str], tty: bool) -> dict[str, str]:
+def given_environment(operation: str, given: Sequence[str], tty: bool) -> dict[str, str]:
     """From NAME=VALUE; with a terminal, which one it is."""
     found = {"TERM": os.environ.get("TERM", "xterm")} if tty else {}
     for text in given:
         name, equals, value = text.partition("=")
         if not name or not equals:
-            raise CommandFailed(asked, f"--env {text!r} is not NAME=VALUE", EXIT_USAGE)
+            raise CommandFailed(operation, f"--env {text!r} is not NAME=VALUE", EXIT_USAGE)
         found[name] = value
     return found
 
 
-def find_task(cluster: Cluster, target: str, asked: str = "") -> objects_pb2.Task:
+def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2.Task:
     """The task that TARGET names: [APP/]SERVICE.N, [APP/]SERVICE (its first running task), or an id."""
     app, _, name = target.rpartition("/")
     request = control_pb2.ListTasksRequest(app=app)
-    asked = asked or f"exec in {target}"
-    reply = cluster.read(asked).ListTasks(request)
+    operation = operation or f"exec in {target}"
+    reply = cluster.read(operation).ListTasks(request)
     called = {service.meta.id for service in reply.services if name and service.spec.container_name == name}
-    return choose_task(asked, name, list(reply.tasks), called)
+    return choose_task(operation, name, list(reply.tasks), called)
 
 
-def choose_task(asked: str, name: str, tasks: list[objects_pb2.Task], called: Collection[str] = ()) -> objects_pb2.Task:
+def choose_task(
+    operation: str, name: str, tasks: list[objects_pb2.Task], called: Collection[str] = ()
+) -> objects_pb2.Task:
     """Prefers running tasks, ready ones first. `called`: ids of services with this `container_name`, which count where
     nothing else has the name. Raises CommandFailed where nothing or too much matches."""
     matching = [
@@ -88,16 +90,16 @@ def choose_task(asked: str, name: str, tasks: list[objects_pb2.Task], called: Co
         near = difflib.get_close_matches(name, sorted(short), n=2, cutoff=0.6)
         near = near or difflib.get_close_matches(name, sorted(full), n=1, cutoff=0.6)
         hint = f" (did you mean {' or '.join(near)}?)" if near else ""
-        raise CommandFailed(asked, f"there is no such task or service{hint}; see: fairway ps")
+        raise CommandFailed(operation, f"there is no such task or service{hint}; see: fairway ps")
     apps = sorted({task.app for task in matching})
     if len(apps) > 1:
         names = ", ".join(f"{app}/{name}" for app in apps)
-        raise CommandFailed(asked, f"several apps have one; choose one of {names}")
+        raise CommandFailed(operation, f"several apps have one; choose one of {names}")
     running = [task for task in matching if task.status.state == objects_pb2.TASK_STATE_RUNNING]
     if not running:
         going = [task for task in matching if not ended(task)] or matching
         message = going[0].status.message or "see: fairway ps -a"
-        raise CommandFailed(asked, f"no task of it is running; {going[0].meta.name}: {message}")
+        raise CommandFailed(operation, f"no task of it is running; {going[0].meta.name}: {message}")
     return min(running, key=lambda task: (not task.status.ready, task.slot))
 
 
@@ -108,7 +110,7 @@ class Session:
     def __init__(
         self,
         cluster: Cluster,
-        asked: str,
+        operation: str,
         start: host_pb2.ExecStart,
         *,
         at_terminal: bool,
@@ -124,7 +126,7 @@ class Session:
         self._pass_signals = pass_signals
         self._keys = terminal.KeySequence(detach_keys)
         self._cluster = cluster
-        self._asked = asked
+        self._asked = operation
         self._start = start
         self._interrupts = 0
         self._detached = EXIT_INTERRUPTED

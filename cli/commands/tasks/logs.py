@@ -63,17 +63,17 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
             request.since_unix_ms, request.tail_lines = max(since, min(again)), -1
         return control.Logs(request)
 
-    asked = f"logs of {' '.join(options.targets)}"
+    operation = f"logs of {' '.join(options.targets)}"
     incomplete = False
-    for chunk in follow(cluster, asked, invoke, again=options.follow):
+    for chunk in follow(cluster, operation, invoke, again=options.follow):
         if request.search.pattern and not chunk.searched:
-            raise CommandFailed(asked, "the voter runs an older build, which cannot search logs; upgrade it")
+            raise CommandFailed(operation, "the voter runs an older build, which cannot search logs; upgrade it")
         incomplete |= chunk.incomplete
         place = places.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
         takes_all = request.search.newest_first
         yield chunk, [line for line in chunk.lines if line.unix_ns == 0 or takes_all or place.is_new(line)]
     if incomplete and request.search.pattern:
-        raise CommandFailed(asked, "some logs were not searched, so hits may be missing")
+        raise CommandFailed(operation, "some logs were not searched, so hits may be missing")
 
 
 def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:

@@ -48,8 +48,8 @@ def port_forward(options: argparse.Namespace) -> int:
     ports = [Forwarded.read(text) for text in options.ports]
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(contextlib.closing(connect(options)))
-        asked = f"forward to {options.target}"
-        _require_right(cluster, asked, find_task(cluster, options.target, asked).meta.id)
+        operation = f"forward to {options.target}"
+        _require_right(cluster, operation, find_task(cluster, options.target, operation).meta.id)
         selector = stack.enter_context(selectors.DefaultSelector())
         for port in ports:
             listener = stack.enter_context(_listen(options.address, port))
@@ -66,15 +66,15 @@ def port_forward(options: argparse.Namespace) -> int:
         raise connections.refusal
 
 
-def _require_right(cluster: Cluster, asked: str, task_id: str) -> None:
+def _require_right(cluster: Cluster, operation: str, task_id: str) -> None:
     """Otherwise the command would seem to work until the first connection."""
     request = CheckAccessRequest(action="Forward", tenant=cluster.tenant, object=task_id)
     try:
-        reply = cluster.read(asked).CheckAccess(request)
+        reply = cluster.read(operation).CheckAccess(request)
     except CommandFailed:  # an older release has no roles
         return
     if not reply.allowed:
-        raise CommandFailed(asked, reply.reason)
+        raise CommandFailed(operation, reply.reason)
 
 
 def _listen(address: str, port: Forwarded) -> socket.socket:
@@ -107,12 +107,12 @@ class _Connections:
                 _end(client)
 
     def _serve(self, client: socket.socket, port: Forwarded) -> None:
-        asked = f"forward to {self._target} port {port.remote}"
+        operation = f"forward to {self._target} port {port.remote}"
         inputs = _inputs(client, hands_pb2.ForwardStart(target=self._target, port=port.remote))
         try:
             with (
                 self._cluster.for_thread() as cluster,  # when the host that is asked goes away the next one is asked
-                contextlib.closing(cluster.stream(asked, lambda control: control.Forward(inputs))) as replies,
+                contextlib.closing(cluster.stream(operation, lambda control: control.Forward(inputs))) as replies,
             ):
                 for reply in replies:
                     if reply.end:

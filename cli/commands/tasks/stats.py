@@ -118,9 +118,9 @@ def top(options: argparse.Namespace) -> int:
         message = "name a task or service; `fairway stats` shows what all tasks use, `fairway node ls` the hosts"
         raise CommandFailed("top", message, EXIT_USAGE)
     request = control_pb2.ListProcessesRequest(target=options.target)
-    asked = f"top of {options.target}"
+    operation = f"top of {options.target}"
     try:
-        reply = connect(options).read(asked).ListProcesses(request)
+        reply = connect(options).read(operation).ListProcesses(request)
     except CommandFailed as failure:
         if failure.exit_code == EXIT_FAILED and (hint := _OF_KUBECTL.get(options.target)):
             raise CommandFailed("", f"{failure}; type: {hint}") from failure

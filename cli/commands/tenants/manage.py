@@ -26,9 +26,9 @@ _LISTED = [field for field in QUOTA.fields if field.key in ("tasks", "cpu", "mem
 
 
 def create(options: argparse.Namespace) -> int:
-    asked = f"create tenant {options.name}"
-    request = _request(options, asked)
-    reply = _connect(options, asked, request).ask(asked, repeatable=True).CreateTenant(request)
+    operation = f"create tenant {options.name}"
+    request = _request(options, operation)
+    reply = _connect(options, operation, request).ask(operation, repeatable=True).CreateTenant(request)
     name = options.name
     if reply.adoption:
         done = f"Tenant {name} exists and {'would be' if options.dry_run else 'is now'} isolated:"
@@ -41,57 +41,57 @@ def create(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    asked = f"update tenant {options.name}"
-    request = _request(options, asked)
+    operation = f"update tenant {options.name}"
+    request = _request(options, operation)
     for text in options.remove:
-        _add_removal(request, text, asked)
+        _add_removal(request, text, operation)
     if not (request.clear or request.set.ListFields() or request.remove.ListFields()):
-        raise CommandFailed(asked, "no change is given; see: fairway tenant update --help", EXIT_USAGE)
-    reply = _connect(options, asked, request).ask(asked).UpdateTenant(request)
+        raise CommandFailed(operation, "no change is given; see: fairway tenant update --help", EXIT_USAGE)
+    reply = _connect(options, operation, request).ask(operation).UpdateTenant(request)
     return _print_reply(options, reply, f"Tenant {options.name} {'would be' if options.dry_run else 'is'} updated.")
 
 
-def _connect(options: argparse.Namespace, asked: str, request: api.SetTenantRequest) -> Cluster:
+def _connect(options: argparse.Namespace, operation: str, request: api.SetTenantRequest) -> Cluster:
     cluster = connect(options, all_tenants=True)
-    require_known_limits(cluster, asked, request.set.quota)
+    require_known_limits(cluster, operation, request.set.quota)
     if request.set.backup_targets or request.remove.backup_targets:  # an older leader would ignore them
-        require_level(cluster, asked, RECOVERY_LEVEL, "grants of backup targets")
+        require_level(cluster, operation, RECOVERY_LEVEL, "grants of backup targets")
     return cluster
 
 
-def _request(options: argparse.Namespace, asked: str) -> api.SetTenantRequest:
+def _request(options: argparse.Namespace, operation: str) -> api.SetTenantRequest:
     request = api.SetTenantRequest(name=options.name, plan_only=options.dry_run, request_id=secrets.token_hex(13))
     for key, field in _FIELDS.items():
         value = getattr(options, key.replace("-", "_"))
         if not value or isinstance(field.kind, Texts):
-            _read(field, value, request.set, asked)
+            _read(field, value, request.set, operation)
             continue
         request.clear.append(field.target)  # a 0 is not sent
         if value != "none" or key == "description":
-            _read(field, value, request.set, asked)
+            _read(field, value, request.set, operation)
     return request
 
 
-def _add_removal(request: api.SetTenantRequest, text: str, asked: str) -> None:
+def _add_removal(request: api.SetTenantRequest, text: str, operation: str) -> None:
     key, _, value = text.removeprefix("--").partition("=")
     field = _FIELDS.get(key)
     if field is None:
-        raise CommandFailed(asked, f"--remove: {key!r} is not {one_of(_FIELDS)}", EXIT_USAGE)
+        raise CommandFailed(operation, f"--remove: {key!r} is not {one_of(_FIELDS)}", EXIT_USAGE)
     if "=" not in text:
         request.clear.append(field.target)
     elif isinstance(field.kind, Texts) and value:
-        _read(field, [value], request.remove, asked)
+        _read(field, [value], request.remove, operation)
     else:
-        raise CommandFailed(asked, f"to reset --{key}, write: --remove {key}", EXIT_USAGE)
+        raise CommandFailed(operation, f"to reset --{key}, write: --remove {key}", EXIT_USAGE)
 
 
-def _read(field: Field, value: object, tenant: Tenant, asked: str) -> None:
+def _read(field: Field, value: object, tenant: Tenant, operation: str) -> None:
     if not value:
         return
     findings = Findings()
     field.kind.fill(value, *holder_of(tenant, field), At(findings))
     if findings.problems:
-        raise CommandFailed(asked, f"--{field.key}: {findings.problems[0].message}", EXIT_USAGE)
+        raise CommandFailed(operation, f"--{field.key}: {findings.problems[0].message}", EXIT_USAGE)
 
 
 def _print_reply(options: argparse.Namespace, reply: api.SetTenantReply, text: str) -> int:
@@ -155,5 +155,7 @@ def remove(options: argparse.Namespace) -> int:
     return output.print_result(options, reply, f"{done} ({'; '.join(reply.removed)})." if reply.removed else f"{done}.")
 
 
-def _list(options: argparse.Namespace, asked: str, name: str) -> list[api.TenantView]:
-    return list(connect(options, all_tenants=True).read(asked).ListTenants(api.ListTenantsRequest(name=name)).tenants)
+def _list(options: argparse.Namespace, operation: str, name: str) -> list[api.TenantView]:
+    return list(
+        connect(options, all_tenants=True).read(operation).ListTenants(api.ListTenantsRequest(name=name)).tenants
+    )

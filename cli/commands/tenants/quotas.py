@@ -31,18 +31,18 @@ def change(options: argparse.Namespace) -> int:
                 raise CommandFailed("quota set", f"--{field.key}: {error}, nor `none`", EXIT_USAGE) from None
     if not request.unbound and not request.quota.ListFields():
         raise CommandFailed("quota set", "no limit is given; see: fairway quota set --help", EXIT_USAGE)
-    cluster, asked = connect(options, all_tenants=True), f"set the quota of {options.name}"
-    require_known_limits(cluster, asked, request.quota)
+    cluster, operation = connect(options, all_tenants=True), f"set the quota of {options.name}"
+    require_known_limits(cluster, operation, request.quota)
     if any(_has(request.quota, field) for field in QUOTA.fields if field.key not in _OF_ALL_BUILDS):
-        require_level(cluster, asked, ACCESS_LEVEL, "these limits")  # an older leader would store and ignore them
-    reply = cluster.ask(asked, repeatable=True).SetQuota(request)
+        require_level(cluster, operation, ACCESS_LEVEL, "these limits")  # an older leader would store and ignore them
+    reply = cluster.ask(operation, repeatable=True).SetQuota(request)
     return _print_one(options, reply.quota)
 
 
-def require_known_limits(cluster: Cluster, asked: str, quota: objects_pb2.Quota) -> None:
+def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Quota) -> None:
     """Raises CommandFailed where hosts of an older build would ignore one of them."""
     if needs_isolation_level(quota):
-        require_level(cluster, asked, ISOLATION_LEVEL, "limits on stored or written bytes")
+        require_level(cluster, operation, ISOLATION_LEVEL, "limits on stored or written bytes")
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -70,9 +70,9 @@ def remove(options: argparse.Namespace) -> int:
     return output.print_result(options, reply.quota, f"Tenant {options.name} no longer has a quota.")
 
 
-def _list(options: argparse.Namespace, asked: str, tenant: str) -> control_pb2.ListQuotasReply:
+def _list(options: argparse.Namespace, operation: str, tenant: str) -> control_pb2.ListQuotasReply:
     request = control_pb2.ListQuotasRequest(tenant=tenant)
-    return connect(options, all_tenants=True).read(asked).ListQuotas(request)
+    return connect(options, all_tenants=True).read(operation).ListQuotas(request)
 
 
 def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:

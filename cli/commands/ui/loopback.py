@@ -27,13 +27,15 @@ from web.loopback import ADDRESS, LoopbackSite
 from web.upstream import Upstream
 
 PORT_DEFAULT = 7480  # a fixed port keeps bookmarks and the page's settings
-_ASKED = "open the web page"
+_OPERATION = "open the web page"
 
 
 def serve(options: argparse.Namespace) -> int:
     with _listener(options.port) as listener, contextlib.closing(connect(options)) as cluster:
-        about = cluster.read(_ASKED).GetContext(GetContextRequest())
-        caller = cluster.read(_ASKED).GetCaller(GetCallerRequest()).actor if about.has_leader else "the context's user"
+        about = cluster.read(_OPERATION).GetContext(GetContextRequest())
+        caller = (
+            cluster.read(_OPERATION).GetCaller(GetCallerRequest()).actor if about.has_leader else "the context's user"
+        )
         places = dict.fromkeys([*(cluster.target.addresses if cluster.target.pem else ()), *about.voter_addresses])
         voters = [
             VoterAddress(host=host, api_port=port, join_port=about.join_port) for host, port in map(host_port, places)

@@ -21,13 +21,13 @@ from spec.http.service import WEB_PAGE_CONDITION
 
 def enable(options: argparse.Namespace) -> int:
     """Options that are left out keep their values, so that a new name does not open the page to all addresses."""
-    cluster, asked = connect(options, all_tenants=True), "enable the web page"
-    require_level(cluster, asked, MONITORING_LEVEL, "web pages behind a route")
-    before = cluster.read(asked).GetCluster(control.GetClusterRequest()).cluster.web_page
+    cluster, operation = connect(options, all_tenants=True), "enable the web page"
+    require_level(cluster, operation, MONITORING_LEVEL, "web pages behind a route")
+    before = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
     allowed = [] if options.allow_from == ["all"] else options.allow_from or before.allow_from
     page = WebPage(host=options.hostname, issuer=options.tls or before.issuer, allow_from=allowed)
-    cluster.ask(asked, repeatable=True).SetWebPage(SetWebPageRequest(page=page))
-    state = _state(cluster, asked)
+    cluster.ask(operation, repeatable=True).SetWebPage(SetWebPageRequest(page=page))
+    state = _state(cluster, operation)
     if options.output == "json":
         output.print_json(state)
         return EXIT_OK
@@ -38,9 +38,9 @@ def enable(options: argparse.Namespace) -> int:
 
 
 def disable(options: argparse.Namespace) -> int:
-    cluster, asked = connect(options, all_tenants=True), "disable the web page"
-    cluster.ask(asked, repeatable=True).SetWebPage(SetWebPageRequest())
-    return _show(options, _state(cluster, asked))
+    cluster, operation = connect(options, all_tenants=True), "disable the web page"
+    cluster.ask(operation, repeatable=True).SetWebPage(SetWebPageRequest())
+    return _show(options, _state(cluster, operation))
 
 
 def status(options: argparse.Namespace) -> int:
@@ -62,13 +62,13 @@ def _show(options: argparse.Namespace, state: dict[str, Any]) -> int:
     return EXIT_OK
 
 
-def _state(cluster: Cluster, asked: str) -> dict[str, Any]:
-    page = cluster.read(asked).GetCluster(control.GetClusterRequest()).cluster.web_page
+def _state(cluster: Cluster, operation: str) -> dict[str, Any]:
+    page = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
     voters, problems = [], []
     if page.host:
-        routes = cluster.read(asked).ListRoutes(ListRoutesRequest()).routes
+        routes = cluster.read(operation).ListRoutes(ListRoutesRequest()).routes
         problems += [each.problem for each in routes if each.host == page.host and each.problem]
-        for node in (each.node for each in cluster.read(asked).ListNodes(control.ListNodesRequest()).nodes):
+        for node in (each.node for each in cluster.read(operation).ListNodes(control.ListNodesRequest()).nodes):
             own = [f"{node.meta.name}: {each.message}" for each in node.conditions if each.kind == WEB_PAGE_CONDITION]
             if node.role == objects.NODE_ROLE_VOTER and node.state != objects.NODE_STATE_DOWN:
                 voters += [] if own else [node.meta.name]

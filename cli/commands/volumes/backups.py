@@ -25,9 +25,9 @@ LINE_EVERY_SECONDS = 30.0  # in a pipe
 PRUNE_SECONDS_MAX = 86_400.0
 
 
-def connected(options: argparse.Namespace, asked: str) -> Cluster:
+def connected(options: argparse.Namespace, operation: str) -> Cluster:
     cluster = connect(options)
-    require_level(cluster, asked, SITES_LEVEL, "backups to targets")
+    require_level(cluster, operation, SITES_LEVEL, "backups to targets")
     return cluster
 
 
@@ -36,21 +36,21 @@ def at_unix_ms(options: argparse.Namespace) -> int:
 
 
 def back_up(options: argparse.Namespace) -> int:
-    asked = f"back up volume {options.volume}"
-    cluster = connected(options, asked)
+    operation = f"back up volume {options.volume}"
+    cluster = connected(options, operation)
     request = messages.BackUpVolumeRequest(volume=options.volume, target=options.to, cancel=options.cancel)
     request.accept_size = options.accept_size
-    return follow(cluster, options, asked, cluster.ask(asked).BackUpVolume(request))
+    return follow(cluster, options, operation, cluster.ask(operation).BackUpVolume(request))
 
 
 def restore(options: argparse.Namespace) -> int:
-    asked = f"restore volume {options.volume}" if options.volume else "restore volumes"
+    operation = f"restore volume {options.volume}" if options.volume else "restore volumes"
     if bool(options.volume) == options.all or (options.at and options.backup):
-        raise CommandFailed(asked, "name a volume or --all, and at most one of --at and --backup", EXIT_USAGE)
+        raise CommandFailed(operation, "name a volume or --all, and at most one of --at and --backup", EXIT_USAGE)
     if options.snapshot:
         names = ("target", "at", "backup", "other", "node", "cluster", "detach", "path", "in_place")
         if any(getattr(options, name) for name in names):
-            raise CommandFailed(asked, "these options are for backups; name a backup with --backup ID", EXIT_USAGE)
+            raise CommandFailed(operation, "these options are for backups; name a backup with --backup ID", EXIT_USAGE)
         from cli.commands.volumes import changes
 
         options.timeout = options.timeout or "10m"
@@ -70,13 +70,13 @@ def restore(options: argparse.Namespace) -> int:
         path=options.path,
         in_place=options.in_place,
     )
-    cluster = connected(options, asked)
+    cluster = connected(options, operation)
     if options.path:
-        require_level(cluster, asked, RECOVERY_LEVEL, "restores of single files")
-    started = cluster.ask(asked).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
+        require_level(cluster, operation, RECOVERY_LEVEL, "restores of single files")
+    started = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not started.runs and not started.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway node rm --force NODE")
-    return follow(cluster, options, asked, started, until_s)
+    return follow(cluster, options, operation, started, until_s)
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -88,19 +88,19 @@ def ls_states(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    asked = "remove backups"
+    operation = "remove backups"
     if not (options.volume or options.target):
-        raise CommandFailed(asked, "name a volume with --volume, or a target with --from for the state", EXIT_USAGE)
+        raise CommandFailed(operation, "name a volume with --volume, or a target with --from for the state", EXIT_USAGE)
     cluster = connect(options)
     request = messages.RemoveBackupsRequest(volume=options.volume, target=options.target, snapshots=options.backups)
-    for each in cluster.ask(asked).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
+    for each in cluster.ask(operation).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
         print(each.id[:ID_CHARACTERS])
     return EXIT_OK
 
 
-def _list(options: argparse.Namespace, volume: str, asked: str) -> int:
+def _list(options: argparse.Namespace, volume: str, operation: str) -> int:
     request = messages.ListBackupsRequest(volume=volume, target=options.target, cluster=options.cluster)
-    reply = connected(options, asked).read(asked).ListBackups(request, timeout=LIST_SECONDS_MAX)
+    reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
     now = time.time_ns() // 1_000_000
 
     def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
@@ -136,7 +136,7 @@ def _time(snapshot: messages.BackupSnapshot) -> str:
 def follow(
     cluster: Cluster,
     options: argparse.Namespace,
-    asked: str,
+    operation: str,
     started: messages.StartedBackups,
     until_s: float = math.inf,
 ) -> int:
@@ -150,7 +150,7 @@ def follow(
         if each.run.restore.shrunk:
             output.warn(f"this backup has shrunk; `fairway volume backups {each.run.restore.volume}` lists larger ones")
         if not options.detach:
-            each.run.result.CopyFrom(_wait(cluster, asked, each, until_s))
+            each.run.result.CopyFrom(_wait(cluster, operation, each, until_s))
         result = each.run.result
         for warning in result.warnings:
             output.warn(warning)
@@ -192,7 +192,7 @@ def _summary(started: messages.StartedBackups.Started) -> str:
 
 
 def _wait(
-    cluster: Cluster, asked: str, started: messages.StartedBackups.Started, until_s: float
+    cluster: Cluster, operation: str, started: messages.StartedBackups.Started, until_s: float
 ) -> messages.BackupResult:
     request = messages.WaitBackupRequest(volume=started.subject_id, run_id=started.run.id)
     redraws, heard_s = sys.stderr.isatty(), time.monotonic()
@@ -200,7 +200,7 @@ def _wait(
     try:
         while True:
             try:
-                state = cluster.read(asked).WaitBackup(request)
+                state = cluster.read(operation).WaitBackup(request)
             except CommandFailed as failure:
                 if not _is_passing(failure.__cause__) or time.monotonic() > heard_s + LEADERLESS_SECONDS_MAX:
                     raise
@@ -210,7 +210,7 @@ def _wait(
                 return state.result
             if time.monotonic() > until_s:
                 ways = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
-                raise CommandFailed(asked, f"it is not done yet and continues: {ways}", EXIT_TIMED_OUT)
+                raise CommandFailed(operation, f"it is not done yet and continues: {ways}", EXIT_TIMED_OUT)
             heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)

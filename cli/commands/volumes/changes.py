@@ -35,7 +35,7 @@ POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
 Done = Callable[[Volume], bool]
 
 
-def _asked_storage(options: argparse.Namespace, asked: str, driver_options: Sequence[str] = ()) -> Storage:
+def _asked_storage(options: argparse.Namespace, operation: str, driver_options: Sequence[str] = ()) -> Storage:
     storage, findings = Storage(driver=options.driver), Findings()
     given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
     STORAGE.read({key: value for key, value in given.items() if value}, storage, At(findings))
@@ -44,7 +44,7 @@ def _asked_storage(options: argparse.Namespace, asked: str, driver_options: Sequ
     if said:
         At(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
     if problems := findings.problems or standalone_problems(storage):
-        raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
+        raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     return storage
 
 
@@ -132,9 +132,9 @@ def move(options: argparse.Namespace) -> int:
 
 
 def convert(options: argparse.Namespace) -> int:
-    asked = f"convert volume {options.volume}"
-    storage, cluster = _asked_storage(options, asked), connect(options)
-    require_level(cluster, asked, DATA_LEVEL, "conversions")
+    operation = f"convert volume {options.volume}"
+    storage, cluster = _asked_storage(options, operation), connect(options)
+    require_level(cluster, operation, DATA_LEVEL, "conversions")
 
     def converted(volume: Volume) -> bool:
         return not volume.HasField("conversion")
@@ -173,24 +173,24 @@ def _is_settled(volume: Volume) -> bool:
 
 
 def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -> Volume:
-    cluster, asked = connect(options), f"{verb} volume {options.volume}"
+    cluster, operation = connect(options), f"{verb} volume {options.volume}"
     option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
-    volume_id = cluster.ask(asked).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change)).volume_id
-    return _wait(cluster, options, asked, volume_id, done)
+    volume_id = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change)).volume_id
+    return _wait(cluster, options, operation, volume_id, done)
 
 
-def _wait(cluster: Cluster, options: argparse.Namespace, asked: str, volume_id: str, done: Done) -> Volume:
+def _wait(cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done) -> Volume:
     began_s, timeout_ms = time.monotonic(), option_duration_ms("--timeout", options.timeout)
     while True:
         volume = fetch(cluster, "volume", volume_id).volumes[0]
         if why := volume.failure.message or volume.problem:
-            raise CommandFailed(asked, why)
+            raise CommandFailed(operation, why)
         if done(volume):
             return volume
         waited_s = time.monotonic() - began_s
         if waited_s * 1000 > timeout_ms:
             raise CommandFailed(
-                asked, f"it is not done yet and continues: fairway volume why {volume_id}", EXIT_TIMED_OUT
+                operation, f"it is not done yet and continues: fairway volume why {volume_id}", EXIT_TIMED_OUT
             )
         time.sleep(min(POLL_S_MIN + waited_s / 10, POLL_S_MAX))
 

@@ -29,15 +29,15 @@ def import_volume(options: argparse.Namespace) -> int:
     app, slash, volume = options.volume.rpartition("/")
     if not volume or (slash and not app):
         raise CommandFailed("import a volume", f"{options.volume!r} is not APP/VOLUME", EXIT_USAGE)
-    asked = f"import the volume {options.volume}"
+    operation = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
-    with _opened(asked, options.file) as file:
+    with _opened(operation, options.file) as file:
         sending = _Sending(target, file)
         try:
-            reply = connect(options).call(asked, lambda control: control.ImportVolume(iter(sending)))
+            reply = connect(options).call(operation, lambda control: control.ImportVolume(iter(sending)))
         except CommandFailed:
             if sending.failure is not None:
-                raise CommandFailed(asked, f"{options.file}: {sending.failure}") from None
+                raise CommandFailed(operation, f"{options.file}: {sending.failure}") from None
             raise
     for name in reply.skipped:
         output.warn(f"{name} was skipped: it is a device")
@@ -52,18 +52,18 @@ def import_volume(options: argparse.Namespace) -> int:
 
 
 def export_volume(options: argparse.Namespace) -> int:
-    asked = f"export the volume {options.volume}"
+    operation = f"export the volume {options.volume}"
     request = ExportVolumeRequest(volume=options.volume, snapshot=options.snapshot, live=options.live)
     if options.file == "-" and sys.stdout.isatty():
-        raise CommandFailed(asked, "name a file, or pipe the archive into a command", EXIT_USAGE)
+        raise CommandFailed(operation, "name a file, or pipe the archive into a command", EXIT_USAGE)
     try:
         with _written(options.file) as file:
-            for reply in connect(options).stream(asked, lambda control: control.ExportVolume(request)):
+            for reply in connect(options).stream(operation, lambda control: control.ExportVolume(request)):
                 file.write(reply.data)
                 for warning in reply.warnings:
                     output.warn(warning)
     except OSError as error:
-        raise CommandFailed(asked, f"{options.file}: {error.strerror or error}") from error
+        raise CommandFailed(operation, f"{options.file}: {error.strerror or error}") from error
     return EXIT_OK
 
 
@@ -106,17 +106,17 @@ class _Sending:
 
 
 @contextlib.contextmanager
-def _opened(asked: str, path: str) -> Iterator[BinaryIO]:
+def _opened(operation: str, path: str) -> Iterator[BinaryIO]:
     with contextlib.ExitStack() as stack:
         if path == "-":
             if sys.stdin.isatty():
-                raise CommandFailed(asked, "name a tar archive, or pipe one into standard input", EXIT_USAGE)
+                raise CommandFailed(operation, "name a tar archive, or pipe one into standard input", EXIT_USAGE)
             file = sys.stdin.buffer
         else:
             try:
                 file = stack.enter_context(Path(path).open("rb"))
             except OSError as error:
-                raise CommandFailed(asked, f"{path}: {error.strerror or error}") from error
+                raise CommandFailed(operation, f"{path}: {error.strerror or error}") from error
         buffered = io.BufferedReader(cast(io.RawIOBase, file), CHUNK_BYTES)
         packed = buffered.peek(len(_GZIP))[: len(_GZIP)] == _GZIP
         yield cast(BinaryIO, gzip.GzipFile(fileobj=buffered)) if packed else buffered

@@ -22,19 +22,19 @@ def back_up(options: argparse.Namespace) -> int:
     changes = options.schedule or options.time_zone or options.keep
     if not (changes or options.stop):
         return backups.back_up(options)
-    asked = f"change the schedule of volume {options.volume}"
+    operation = f"change the schedule of volume {options.volume}"
     if options.cancel or options.accept_size:
-        raise CommandFailed(asked, "--cancel and --accept-size are for a single backup", EXIT_USAGE)
+        raise CommandFailed(operation, "--cancel and --accept-size are for a single backup", EXIT_USAGE)
     if options.stop and (changes or options.to):
-        raise CommandFailed(asked, "--stop takes no target and no schedule", EXIT_USAGE)
+        raise CommandFailed(operation, "--stop takes no target and no schedule", EXIT_USAGE)
     request = ChangeVolumeRequest(volume=options.volume, force=options.yes)
     if options.stop:
         request.stop_backups = True
     else:
-        request.backup.CopyFrom(asked_policy(options, asked))
+        request.backup.CopyFrom(asked_policy(options, operation))
     cluster = connect(options)
-    require_level(cluster, asked, RECOVERY_LEVEL, NEEDS_LEVEL)
-    (volume,) = fetch(cluster, "volume", cluster.ask(asked).ChangeVolume(request).volume_id).volumes
+    require_level(cluster, operation, RECOVERY_LEVEL, NEEDS_LEVEL)
+    (volume,) = fetch(cluster, "volume", cluster.ask(operation).ChangeVolume(request).volume_id).volumes
     return output.print_result(options, volume, f"Volume {options.volume} {_policy_words(volume.backup)}.")
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from daemon.access.audit.masking import safe_command, safe_text
-from daemon.state.history import change_word, kind_word_of, name_of
+from daemon.state.history import format_change, kind_word_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
@@ -86,7 +86,7 @@ def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scop
     named = sorted(shown, key=lambda each: each.table == "tasks")
     describe_objects(record, [each.after or each.before for each in named], scope)
     for subject, change in zip(record.objects, named, strict=False):
-        subject.change = change_word(change)
+        subject.change = format_change(change)
 
 
 def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope) -> None:

@@ -12,7 +12,7 @@ from daemon.access.oidc.claims import PLATFORMS, Claims, job_of
 from daemon.access.oidc.http import Web
 from daemon.access.oidc.issuer import Issuer, OAuthError
 from daemon.access.oidc.logins import plan_login, wanted_claims
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import actor_of, revoked
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
@@ -56,7 +56,7 @@ class _Attempt:
 
 
 class OidcExchange:
-    def __init__(self, voter: VoterContext, web: Web, memory: RevocationMemory, audit: Recorder) -> None:
+    def __init__(self, voter: VoterContext, web: Web, memory: RevocationCache, audit: Recorder) -> None:
         self._voter = voter
         self._web = web
         self._memory = memory

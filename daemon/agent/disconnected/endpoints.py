@@ -40,7 +40,7 @@ RETURN_S_MAX = 60.0
 ReadyHere = Callable[[], Collection[str] | None]  # ids of tasks; None: not known yet
 
 
-class Neighbours:
+class EndpointMonitor:
     """`changed` is called when the view's endpoints have."""
 
     def __init__(

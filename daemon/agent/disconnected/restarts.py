@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from spec.zones import is_kept
 
 TURN_WAIT_S_MAX = 120.0  # with a leader, a task that restarts waits for no dependency at all
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 
 def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
@@ -62,4 +62,4 @@ class Restarts:
                 if other != told:
                     progress(f"its host restarts it after {other}")
                 told = other
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)

@@ -19,7 +19,7 @@ FOLDER = "kept"  # in the state folder
 _LABEL = "fairway/kept"
 
 
-class SealedCopies:
+class SecretCache:
     """Files by name. All methods block."""
 
     def __init__(self, folder: Path, host_key: bytes) -> None:

@@ -17,7 +17,7 @@ from daemon.agent.disk_guard import pressure, quota
 from daemon.agent.disk_guard.file_system import FileSystem
 from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.disk_guard.model import Amount, Level, Owned, Place, Snapshot, Verdict
-from daemon.agent.disk_guard.write_locations import Places, containers_of
+from daemon.agent.disk_guard.write_locations import WriteLocations, containers_of
 from daemon.agent.reports import Reports
 from daemon.agent.tasks.runner import TaskRunner
 from daemon.node.host.disk_calls import DiskCalls
@@ -47,7 +47,7 @@ class DiskGuard:
     def __init__(
         self,
         meter: DiskMeter,
-        places: Places,
+        places: WriteLocations,
         view: HostView,
         node_id: str,
         runners: Callable[[], Mapping[str, TaskRunner] | None],
@@ -166,7 +166,7 @@ class DiskGuard:
         if any(system.is_measuring and pressure.is_tight(level) for system, level in levels.items()):
             return
         has_writers = any(owned.writers for owned in self._places.values())
-        poll_s_max = QUOTA_POLL_S if self._has_limits() else beat.CALM_S
+        poll_s_max = QUOTA_POLL_S if self._has_limits() else beat.IDLE_INTERVAL_S
 
         async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
             def is_due(measured: Level) -> bool:
@@ -179,7 +179,7 @@ class DiskGuard:
         async with trio.open_nursery() as nursery:
             scope = nursery.cancel_scope
             if len(levels) < len(self._systems) or self._unlocated or not self._versions:
-                scope.deadline = trio.current_time() + (beat.CALM_S if self._versions else QUOTA_POLL_S)
+                scope.deadline = trio.current_time() + (beat.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
             for system, level in levels.items():
                 step, until_s = self._step(system)
                 scope.deadline = min(

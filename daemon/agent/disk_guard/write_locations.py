@@ -28,7 +28,7 @@ from storage.volumes import LocalVolumes
 CONTAINERD_S_MAX = 0.5  # a writable layer that it does not name in time is asked for again
 
 
-class Places:
+class WriteLocations:
     def __init__(self, config: Config, view: HostView, runtime: Runtime, volumes: LocalVolumes) -> None:
         self._config, self._view, self._runtime, self._volumes = config, view, runtime, volumes
         self._pools = {each.name: each.path for each in config.storage.pools}

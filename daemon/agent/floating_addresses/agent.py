@@ -23,7 +23,7 @@ from net.overlay.floating_plan import valid_seconds
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 0.25  # while an address is held
+POLL_INTERVAL_S = 0.25  # while an address is held
 ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
 OVERDUE_SHARE = 0.42  # of the lease: an acknowledgement is overdue, and there is still time to ask others
 ASKING_SHARE = 0.11  # of the lease: for their answers
@@ -94,7 +94,7 @@ class FloatingAgent:
         if not self._renewed_s:
             return float("inf")
         overdue_in_s = max(self._renewed_s.values()) + self._lease_s * OVERDUE_SHARE - trio.current_time()
-        return overdue_in_s if 0 < overdue_in_s < LOOK_INTERVAL_S else LOOK_INTERVAL_S
+        return overdue_in_s if 0 < overdue_in_s < POLL_INTERVAL_S else POLL_INTERVAL_S
 
     async def _adopt(self) -> None:
         """What the last process held: it is renewed or taken away like any other."""
@@ -144,7 +144,7 @@ class FloatingAgent:
         wanted = {}
         for each, renewed_s in self._renewed_s.items():
             remaining_s = renewed_s + lease_s - trio.current_time()
-            if remaining_s > LOOK_INTERVAL_S:
+            if remaining_s > POLL_INTERVAL_S:
                 news = renewed_s != self._in_kernel_s.get(each) or each not in before
                 wanted[each] = valid_seconds(remaining_s) if news else 0
         self._in_kernel_s = dict(self._renewed_s)

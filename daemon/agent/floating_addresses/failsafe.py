@@ -50,7 +50,7 @@ class Failsafe:
     async def is_cut_off(self, voters: Sequence[objects.Node], timeout_s: float) -> bool:
         reached: set[str] = set()
 
-        async def knock(voter: objects.Node) -> None:
+        async def probe_hosts(voter: objects.Node) -> None:
             if await self._sockets.answers(self._address_of(voter.meta.id, voter.address), voter.api_port, timeout_s):
                 reached.add(voter.meta.id)
 
@@ -61,7 +61,7 @@ class Failsafe:
 
         async with trio.open_nursery() as nursery:
             for voter in voters:
-                nursery.start_soon(knock, voter)
+                nursery.start_soon(probe_hosts, voter)
                 nursery.start_soon(ask, voter)
         leaders = {self._leaders.get(each, "") for each in reached} - {""}
         return is_cut_off([each.meta.id for each in voters], reached, leaders)

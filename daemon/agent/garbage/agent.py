@@ -13,7 +13,7 @@ import trio
 from daemon.agent.garbage import items as items_plan
 from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import INCOMING, Need, Observer
-from daemon.agent.garbage.plan import FileSystem, GarbagePlan, Going, Item
+from daemon.agent.garbage.plan import FileSystem, GarbagePlan, Item, Removal
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config
@@ -33,11 +33,11 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 2.0  # at how full the file systems are, while one may soon be
+POLL_INTERVAL_S = 2.0  # at how full the file systems are, while one may soon be
 FIRST_ROUND_S = 60.0
 ROUND_S = 3600.0  # at what is old
-FRUITLESS_S = 10.0  # before a file system that stays full is looked through again; doubled each time
-FRUITLESS_S_MAX = 900.0
+NO_PROGRESS_WAIT_S = 10.0  # before a file system that stays full is looked through again; doubled each time
+NO_PROGRESS_WAIT_S_MAX = 900.0
 SAVE_S = 600.0
 ITEMS_TOLD_MAX = 1_000
 FAILURES_MAX = 20
@@ -55,7 +55,7 @@ class Tasks(Protocol):
         """Whether all of this host's tasks are known."""
 
 
-class Collector:
+class GarbageCollector:
     """Of one host."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Collector:
         """Until cancelled."""
         await trio.to_thread.run_sync(self._load)
         next_full_s = saved_s = trio.current_time()
-        next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(FRUITLESS_S, FRUITLESS_S_MAX)
+        next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
         while True:
             calm = False
             try:
@@ -104,7 +104,7 @@ class Collector:
                 self._note_needed()
                 systems = await self._observer.file_systems()
                 full = any(each.used_percent >= self._settings.high_percent for each in systems)
-                calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.CALM_S)
+                calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # nobody can say what is needed
                     next_full_s = now_s + backoff.delay
@@ -120,13 +120,13 @@ class Collector:
                     await trio.to_thread.run_sync(self._save)
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
-                next_full_s = trio.current_time() + FRUITLESS_S
-            await beat.sleep(beat.CALM_S if calm else LOOK_S)
+                next_full_s = trio.current_time() + NO_PROGRESS_WAIT_S
+            await beat.sleep(beat.IDLE_INTERVAL_S if calm else POLL_INTERVAL_S)
 
     def may_go(self) -> Mapping[int, str]:
         """Of each file system what frees room there, in words, as it was at the last look."""
         systems = {item.file_system for item in self._seen}
-        return {each: garbage_plan.freeing_words(self._seen, each) for each in systems}
+        return {each: garbage_plan.format_freeing(self._seen, each) for each in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
@@ -146,7 +146,7 @@ class Collector:
                     reply.removed.extend(_told(each.item, each) for each in planned.going)
                     reply.freed_bytes = sum(each.frees_bytes for each in planned.going)
                 else:
-                    await self._carry_out(planned, systems, reply)
+                    await self._execute(planned, systems, reply)
         except Failures as error:
             raise Refused(str(error), Kind.NOT_POSSIBLE) from error
         return reply
@@ -211,7 +211,7 @@ class Collector:
         async with self._collecting:
             systems = await self._observer.file_systems()
             items, planned = await self._planned(systems, ())
-            await self._carry_out(planned, systems, messages.CollectedGarbage())
+            await self._execute(planned, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
         full = [each for each in after if each.used_percent >= self._settings.high_percent]
         self._short = {
@@ -219,7 +219,7 @@ class Collector:
         }
         return not full
 
-    async def _carry_out(
+    async def _execute(
         self, planned: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
     ) -> None:
         before = {each.id: each for each in systems}
@@ -309,7 +309,7 @@ _WHY: Mapping[str, str] = {
 }
 
 
-def _told(item: Item, going: Going | None = None) -> messages.SpaceItem:
+def _told(item: Item, going: Removal | None = None) -> messages.SpaceItem:
     return messages.SpaceItem(
         kind=item.kind,
         id=item.id,

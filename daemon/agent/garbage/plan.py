@@ -60,7 +60,7 @@ class Item:
 
 
 @dataclass(frozen=True)
-class Going:
+class Removal:
     item: Item
     why: str  # "age", "disk", "asked"
     frees_bytes: int  # of it alone: what no other item that stays has
@@ -70,7 +70,7 @@ class Going:
 class GarbagePlan:
     """What goes, in this order; and of file systems that would stay above the low watermark, by how much."""
 
-    going: Sequence[Going]
+    going: Sequence[Removal]
     short_bytes: Mapping[int, int] = field(default_factory=dict)  # file system -> bytes
 
 
@@ -86,7 +86,7 @@ def plan(
     holders = Counter((item.file_system, part) for item in items for part in item.parts)
     needed = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
     gone: set[tuple[str, str]] = set()
-    going: list[Going] = []
+    going: list[Removal] = []
     freed: Counter[int] = Counter()
 
     def take(item: Item, why: str) -> None:
@@ -96,7 +96,7 @@ def plan(
             if not holders[item.file_system, part]:
                 frees += size_bytes
         gone.add((item.kind, item.id))
-        going.append(Going(item, why, frees))
+        going.append(Removal(item, why, frees))
         freed[item.file_system] += frees
 
     def frees_nothing(item: Item) -> bool:
@@ -155,7 +155,7 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
     return by_kind
 
 
-def freeing_words(items: Iterable[Item], file_system: int) -> str:
+def format_freeing(items: Iterable[Item], file_system: int) -> str:
     """How a person gets room on a file system: the largest things that may go, else what takes most. Empty: nothing
     there is Fairway's."""
     here = [item for item in items if item.file_system == file_system and item.size_bytes]

@@ -48,8 +48,8 @@ OFFERED_AT_ONCE_MAX = 2  # layers
 OFFERED_KEPT_S = 120.0  # after the last one, for the rest of the image
 NEEDED_AT_ONCE_MAX = 2  # images
 UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
-LOOK_INTERVAL_S = 30.0
-PROGRESS_LOOK_S = 0.5
+POLL_INTERVAL_S = 30.0
+PROGRESS_POLL_S = 0.5
 PROGRESS_STEP_PERCENT = 10  # each step is a write to the store
 
 
@@ -111,7 +111,7 @@ class ImageAgent:
                 logger.warning("images: %s", error)
                 complete = False
             backoff.record(succeeded=complete)
-            with trio.move_on_at(beat.due(LOOK_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
+            with trio.move_on_at(beat.due(POLL_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:
@@ -218,7 +218,7 @@ class ImageAgent:
         async def tell() -> None:
             while True:
                 progress(self._step(digest, name))
-                await trio.sleep(PROGRESS_LOOK_S)
+                await trio.sleep(PROGRESS_POLL_S)
 
         try:
             async with trio.open_nursery() as nursery:

@@ -81,7 +81,7 @@ class ImageSources:
                 busy.clear()
                 continue
             if source is None:
-                raise Unavailable(_words(failures, busy))
+                raise Unavailable(_message(failures, busy))
             self._reading[source.meta.id] += 1
             try:
                 async with contextlib.aclosing(blob_from(self._peers, source, digest, offset)) as chunks:
@@ -177,7 +177,7 @@ async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[st
     return set(digests) <= set(reply.held)
 
 
-def _words(failures: dict[str, str], busy: set[str]) -> str:
+def _message(failures: dict[str, str], busy: set[str]) -> str:
     if failures:
         return "; ".join(failures.values())
     if busy:

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
 from proto.process import beat
 
-LOOK_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
+POLL_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
 
 
 def encryption_of(cluster: objects.Cluster) -> Encryption:
@@ -44,16 +44,16 @@ class EncryptionAgent:
         self._encryption = encryption
         if encryption.sending or any(encryption.receiving):
             self._wanted.set()
-        self._look()
+        self._poll()
 
     async def run(self) -> None:
         """Looks at the devices until cancelled, once the cluster has asked for any."""
         await self._wanted.wait()
         while True:
-            await beat.sleep(LOOK_INTERVAL_S)
-            self._look()
+            await beat.sleep(POLL_INTERVAL_S)
+            self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self._encryption is None:
             return
         public_keys, problem = self._network.encryption()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon.node.host.network_values import import_value
-from daemon.node.host.reachability import Reach
+from daemon.node.host.reachability import Reachability
 from daemon.node.host.view import HostView
 from daemon.state.routes import serves_ingress
 from daemon.state.tasks import ended
@@ -32,7 +32,7 @@ class RegionCalls:
         self._node_id = node_id
         self._basis: object = None
         self._remotes: tuple[object, list[tuple[PeerRegion, model.Import]]] = (None, [])  # the nearest first
-        self._reach = Reach(planner)
+        self._reach = Reachability(planner)
 
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
         """`services`: among them all that are exported."""

@@ -19,7 +19,7 @@ from typing import Protocol
 import grpc
 import trio
 
-from daemon.agent.session.transport import BROKEN, Line
+from daemon.agent.session.transport import BROKEN, Transport
 from daemon.node.errors import Refused
 from daemon.node.rpc import heartbeats
 from daemon.node.rpc.errors import is_removal
@@ -81,7 +81,7 @@ class SessionHost(Protocol):
 
 @dataclass
 class _Session:
-    line: Line
+    line: Transport
     silence: trio.CancelScope  # ends it
     sequence: int = 0  # of the last report
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
@@ -105,7 +105,7 @@ class LeaderConnection:
         host: SessionHost,
         node_id: str,
         peers: Peers,
-        open_line: Callable[[Leader], Line],
+        open_line: Callable[[Leader], Transport],
         known_leader: Callable[[], Leader | None],
         candidates: Callable[[], list[Leader]],
         leader_changed: Callable[[], Awaitable[None]],

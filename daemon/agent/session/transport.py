@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 BROKEN = (grpc.aio.AioRpcError, grpc.aio.UsageError, ConnectionAbortedError, Refused)
 
 
-class Line(Protocol):
+class Transport(Protocol):
     """Of one session. `read` and `write` raise one of BROKEN."""
 
     async def run(self) -> None:
@@ -36,7 +36,7 @@ class Line(Protocol):
         """The leader's answer (daemon/node/rpc/heartbeats.py); None where none came in time."""
 
 
-class RemoteLine:
+class RemoteTransport:
     """`stream`: a call of Host.Session."""
 
     def __init__(self, stream: Any, datagrams: ProbeSocket, address: str) -> None:
@@ -59,7 +59,7 @@ class RemoteLine:
         return await self._datagrams.tell(self._address, data, seconds_max)
 
 
-class OwnLine:
+class LocalTransport:
     """`serve` and `answer`: the leader's end of the session and of its pulses."""
 
     def __init__(

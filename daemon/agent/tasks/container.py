@@ -11,8 +11,8 @@ from pathlib import Path
 import trio
 
 from daemon.agent.images.agent import ImageAgent
-from daemon.agent.project_files import ShippedAgent
-from daemon.agent.secrets import FileAgent
+from daemon.agent.project_files import ProjectFilesAgent
+from daemon.agent.secrets import SecretAgent
 from daemon.agent.task_failure import TaskFailure
 from daemon.agent.tasks import etc_files
 from daemon.agent.tasks.attachments import GONE, Attachments
@@ -22,9 +22,9 @@ from daemon.agent.tasks.init_tasks import InitTasks
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
 from daemon.agent.tasks.probes import TaskProbes
-from daemon.agent.tasks.restore_gate import DumpGate
+from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.runner import Readiness
-from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
 from daemon.agent.tasks.templates import filled
 from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
@@ -74,8 +74,8 @@ class ContainerHost:
         network: Network,
         volumes: LocalVolumes,
         images: ImageAgent,
-        secrets: FileAgent,
-        shipped: ShippedAgent,
+        secrets: SecretAgent,
+        shipped: ProjectFilesAgent,
         view: HostView,
         folders: TaskFolders,
         withdrawn: Callable[[str], bool],
@@ -85,18 +85,18 @@ class ContainerHost:
         routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
         open_volume: OpenVolume,
         fence_kill: Callable[[str], FenceKill | None],
-        dump_gate: DumpGate,
+        restore_gate: RestoreGate,
     ) -> None:
-        self._dump_gate = dump_gate
+        self._dump_gate = restore_gate
         self._runtime = runtime
         self._network = network
         self._volumes = volumes
         self._images = images
         self._secrets = secrets
-        self._shipped = shipped
+        self._project_files = shipped
         self._view = view
         self._folders = folders
-        self._notes = TaskNotes(folders.notes)
+        self._notes = SavedTaskState(folders.notes)
         self._attachments = attachments
         self._guard = guard
         self._routes_ready = routes_ready
@@ -130,7 +130,7 @@ class ContainerHost:
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
-        shipped, opened = await self._shipped.prepare(task, progress), await self._open_volumes(task, progress)
+        shipped, opened = await self._project_files.prepare(task, progress), await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
         request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
@@ -418,7 +418,7 @@ class ContainerHost:
 
     async def losses(self, task: objects.Task) -> str:
         """See TaskHost."""
-        return await self._shipped.changed(task)
+        return await self._project_files.changed(task)
 
     async def reset(self, task: objects.Task) -> None:
         """See TaskHost."""
@@ -440,7 +440,7 @@ class ContainerHost:
         self._keep_data.discard(task.meta.id)
         self._folders.remove(task.meta.id)
         self._secrets.remove(task.meta.id)
-        await self._shipped.clean_up(task)
+        await self._project_files.clean_up(task)
         self._attachments.forget(task.meta.id)
 
 

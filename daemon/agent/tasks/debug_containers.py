@@ -37,7 +37,7 @@ AT_ONCE_MAX = 8
 MEMORY_BYTES_MAX = 256 << 20  # of one
 SPARE_BYTES_MIN = 128 << 20  # of the host's memory, beside that
 IMAGE_NEWS_S_MAX = 10.0  # the host may have yet to hear of an image that has just been pulled
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 CLEAN_INTERVAL_S = 60.0
 REMOVE_S_MAX = 30.0
 
@@ -121,7 +121,7 @@ class DebugContainers:
     async def _wait_known(self, digest: str) -> None:
         with trio.move_on_after(IMAGE_NEWS_S_MAX):
             while all(image.manifest_digest != digest for image in self._view.images):  # noqa: ASYNC110
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
 
     def _files(self, task_id: str) -> tuple[BindMount, ...]:
         """The task's names and name servers; not its host name's file, which is as good as any."""

@@ -47,11 +47,11 @@ class TaskProbes:
         """Until the task is to be replaced. `wait_reachable` returns when others can reach it."""
         self._tell()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._course, wait_reachable)
+            nursery.start_soon(self._rollout_limits, wait_reachable)
             await self._failed.wait()
             nursery.cancel_scope.cancel()
 
-    async def _course(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
+    async def _rollout_limits(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
         if "start" in self._waits:
             await run_probe(Kind.START, self._probes.start, self._way, self._note_start)
             if "start" in self._waits:

@@ -30,7 +30,7 @@ class Stage:
     task_ids: set[str] = field(default_factory=set)  # that have had the folder
 
 
-class DumpGate:
+class RestoreGate:
     """`held`: ids of the tasks that would be ready. `stages`: by volume id."""
 
     def __init__(self, view: HostView, open_volume: OpenVolume) -> None:

@@ -23,7 +23,7 @@ _END = ".end"  # beside the task's folder, which may be removed before the leade
 
 
 @dataclass(frozen=True)
-class TaskNotes:
+class SavedTaskState:
     folder: Path  # `TaskFolders.notes`
 
     def note_making(self, task_id: str) -> None:

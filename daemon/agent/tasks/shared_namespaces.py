@@ -10,7 +10,7 @@ import trio
 
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.host.view import HostView
-from daemon.state.companions import owner_name, shared_words
+from daemon.state.companions import format_shared, owner_name
 from proto import objects_pb2 as objects
 from runtime.errors import NotFound
 from runtime.model import Joins
@@ -18,7 +18,7 @@ from runtime.oci import joined_namespaces as joining
 from runtime.runtime import Runtime
 
 WAIT_S_MAX = 60.0  # it runs already where this host is told to start the other one
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 
 
 def joined_by(task: objects.Task) -> Joins | None:
@@ -56,7 +56,7 @@ async def wait_for_owner(task: objects.Task, view: HostView, runtime: Runtime, p
     """Until the task whose namespaces it is to share runs. Raises TaskFailure, RuntimeFailure."""
     if not task.shares_with:
         return
-    name = f"{owner_name(task.spec)}.{task.slot}, whose {shared_words(task.spec)} it shares"
+    name = f"{owner_name(task.spec)}.{task.slot}, whose {format_shared(task.spec)} it shares"
     with trio.move_on_after(WAIT_S_MAX):
         while True:
             try:
@@ -66,5 +66,5 @@ async def wait_for_owner(task: objects.Task, view: HostView, runtime: Runtime, p
                 if all(other.meta.id != task.shares_with for other in view.tasks):
                     raise TaskFailure(f"{name}, is no longer on this host") from error
             progress(f"waits until {name}, runs")
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
     raise TaskFailure(f"{name}, did not run within {WAIT_S_MAX:.0f} s")

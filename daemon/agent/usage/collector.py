@@ -26,7 +26,7 @@ from runtime.inside.usage import Counters, Traffic, read_counters
 logger = logging.getLogger(__name__)
 
 INTERVAL_S = 15.0
-LOOK_REUSED_S = 0.5
+SAMPLE_REUSED_S = 0.5
 RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
 _ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
 _ENDED = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
@@ -88,11 +88,11 @@ class UsageCollector:
     async def look(self) -> UsageSample:
         """The counters of this moment, without rates or events. Callers who come together share one."""
         async with self._looking:
-            if self._looked is None or not 0 <= clock.monotonic_s() - self._looked.monotonic_s < LOOK_REUSED_S:
-                self._looked = await self._look()
+            if self._looked is None or not 0 <= clock.monotonic_s() - self._looked.monotonic_s < SAMPLE_REUSED_S:
+                self._looked = await self._poll()
             return self._looked
 
-    async def _look(self) -> UsageSample:
+    async def _poll(self) -> UsageSample:
         volumes, disks = await self._volumes(), await self._disks()
         running = [task for task in self._view.tasks if task.status.state in _ALIVE]
         wanted = [(task.meta.id, 0 if task.spec.container.host_network else task.status.pid) for task in running]
@@ -111,7 +111,7 @@ class UsageCollector:
         return list(found.values())
 
     async def _sample(self) -> UsageSample:
-        now, before = await self._look(), self.latest
+        now, before = await self._poll(), self.latest
         seconds = now.monotonic_s - before.monotonic_s if before is not None else 0.0
         earlier = {each.task_id: each.counters for each in before.tasks} if before is not None else {}
         tasks = []

@@ -11,8 +11,8 @@ import trio
 from daemon.agent.session.connection import Leader
 from daemon.agent.tasks.volumes import FenceKill, TaskVolume
 from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
-from daemon.agent.volumes.primary import LOOK_S, Primary, usable
-from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, words
+from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable
+from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, format_error
 from daemon.state.claims import copy_on, live_copies
 from proto.objects_pb2 import Volume
 from proto.process import clock
@@ -25,7 +25,7 @@ from storage.holds import Hold, Terms
 logger = logging.getLogger(__name__)
 
 
-class VolumeKeeper:
+class HostVolumes:
     def __init__(self, host: Host, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self.host = host
         self.renewer = Renewer(host.holds, host.peers, leader, thread)
@@ -155,14 +155,14 @@ class VolumeKeeper:
             try:
                 holds.end_lease(role.id)
                 if any(map(self.host.has_task, hold.tasks)):
-                    await trio.sleep(LOOK_S)
+                    await trio.sleep(POLL_INTERVAL_S)
                     continue
                 if isinstance(role, Primary):
                     with contextlib.suppress(StorageFailure):  # its mounts go all the same
                         await role.driver.unmount()
                 await holds.drop(role.id)
             except Exception as error:
-                logger.warning("volume %s: %s", role.id, words(error))
+                logger.warning("volume %s: %s", role.id, format_error(error))
                 await trio.sleep(RETRY_S)
 
     async def _follow_leases(self) -> None:

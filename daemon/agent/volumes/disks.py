@@ -32,7 +32,7 @@ from storage.unused import unused_in
 
 logger = logging.getLogger(__name__)
 
-LOOK_S, LOOK_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
+POLL_INTERVAL_S, POLL_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
 ANSWER_S_MAX = 30.0
 UNUSED_MAX = 64  # folders that are reported
 _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
@@ -136,7 +136,7 @@ class Disks:
         while True:
             async with trio.open_nursery() as nursery:
                 for place in self._places.values():
-                    nursery.start_soon(self._look, place, changed)
+                    nursery.start_soon(self._poll, place, changed)
             plugins, problems = await self._plugins.describe()
             found = [self._pools[name] for name in self._places]
             watchdog = bool(self._config.watchdog)
@@ -145,9 +145,9 @@ class Disks:
             self._report()
             self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
             quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
-            await beat.sleep(LOOK_DEFAULT_S if quiet else LOOK_S)
+            await beat.sleep(POLL_DEFAULT_S if quiet else POLL_INTERVAL_S)
 
-    async def _look(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
+    async def _poll(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
         with trio.move_on_after(ANSWER_S_MAX):
             pool = await self._describe(place)

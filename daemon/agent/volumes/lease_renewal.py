@@ -24,7 +24,7 @@ from storage.holds import Holds, Successor
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 0.1  # for another leader, and from a failed call to the next
+POLL_INTERVAL_S = 0.1  # for another leader, and from a failed call to the next
 ANSWER_S_MAX = 10.0  # rounds go on meanwhile, so a slow answer still counts
 STALL_S_MAX = 60.0  # of the rest of the daemon; after that its volumes are better off on another host
 EXTEND_S_MAX = 3.0
@@ -67,7 +67,7 @@ class Renewer:
         if self._plan.period_s is not None:
             holds.save()
         self._leader: Leader | None = None
-        self._looked_s = clock.boot_s()  # by the main thread
+        self._polled_s = clock.boot_s()  # by the main thread
         self._failed = False  # the last call to the leader
         self._asks_successors = self._stopped = False
         self._thread = thread
@@ -111,13 +111,13 @@ class Renewer:
                 if (period_s := self._plan.period_s) is None:
                     await self._followed.wait()
                     continue
-                before, self._leader, self._looked_s = self._leader, self._find_leader(), clock.boot_s()
+                before, self._leader, self._polled_s = self._leader, self._find_leader(), clock.boot_s()
                 if not started:
                     started = True
                     self._thread.start(self._renew)
                 if self._leader is not None and (self._failed or self._leader != before):
                     self._thread.wake()
-                await trio.sleep(LOOK_S if self._failed or self._leader is None else period_s / 2)
+                await trio.sleep(POLL_INTERVAL_S if self._failed or self._leader is None else period_s / 2)
         finally:
             with self._holds.lock:
                 self._stopped = True
@@ -130,7 +130,7 @@ class Renewer:
             self._close_channels(clock.boot_s())
             return None
         try:
-            if clock.boot_s() - self._looked_s < STALL_S_MAX:
+            if clock.boot_s() - self._polled_s < STALL_S_MAX:
                 self._round()
             self._close_channels(clock.boot_s() - UNUSED_S_MAX)
         except Exception as error:

@@ -27,7 +27,7 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 10.0
+POLL_INTERVAL_S = 10.0
 STOPPED_POLL_S = 0.2
 SEARCH_S = 2.0  # while data are missing
 
@@ -125,7 +125,7 @@ class Presence:
                 except (StorageFailure, OSError) as error:
                     logger.warning("cannot look for the data of volumes: %s", error)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_cancel_after, SEARCH_S if view.sought else LOOK_S, nursery.cancel_scope)
+                nursery.start_soon(_cancel_after, SEARCH_S if view.sought else POLL_INTERVAL_S, nursery.cancel_scope)
                 await look.wait()
                 nursery.cancel_scope.cancel()
 

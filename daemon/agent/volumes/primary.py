@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.replication import Point, Sending
-from daemon.agent.volumes.role import Host, Role, words
+from daemon.agent.volumes.role import Host, Role, format_error
 from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.state.volumes import uses
@@ -24,7 +24,7 @@ from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.replica import COPY_PREFIX, Missing
 
-LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
+POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
@@ -94,7 +94,7 @@ class Primary(Role):
                 try:
                     await self._mount()
                 except (StorageFailure, OSError) as error:
-                    self.report.problem = "" if self._fenced_since(began_s) else words(error)
+                    self.report.problem = "" if self._fenced_since(began_s) else format_error(error)
                     self.report.missing = bool(self.report.problem) and isinstance(error, Missing)
                     raise
                 if not self._opened and Can.FILES in capabilities(self.volume.storage):
@@ -119,7 +119,7 @@ class Primary(Role):
             raise (Missing if volume.created else StorageFailure)(str(error)) from None
         if is_lost(volume) and not volume.created:
             if volume.source.volume_id in self.host.roles:
-                return LOOK_S
+                return POLL_INTERVAL_S
             if not await self.replica.adopt(volume.source.volume_id):
                 report.discarded = self.id
                 return math.inf
@@ -134,7 +134,7 @@ class Primary(Role):
         except (StorageFailure, OSError):
             if not self._fenced_since(began_s):
                 raise
-            return LOOK_S
+            return POLL_INTERVAL_S
 
     def _fenced_since(self, since_s: float) -> bool:
         """A failure says nothing against the volume then, even if its lease has been renewed meanwhile."""
@@ -160,12 +160,12 @@ class Primary(Role):
                 return math.inf
         await self._change()
         if volume.HasField("conversion") and self._has_users:
-            return LOOK_S
+            return POLL_INTERVAL_S
         if volume.claim.state == Claim.STATE_RELEASING:
             try:
                 return await self._release()
             except (StorageFailure, OSError) as error:
-                report.failed[volume.move.id] = words(error)
+                report.failed[volume.move.id] = format_error(error)
                 return math.inf
         return min(await self._replicate(), await self._measure(), await self._rest())
 
@@ -262,7 +262,7 @@ class Primary(Role):
                     await self._mount()
                     report.done[key] = await change() or ""
                 except (StorageFailure, OSError) as error:
-                    report.failed[key] = words(error)
+                    report.failed[key] = format_error(error)
                 self._dirty, self._due_s = True, 0.0
         if volume.claim.state == Claim.STATE_ACTIVE:
             for results in (report.done, report.failed):
@@ -290,7 +290,7 @@ class Primary(Role):
                 await self._mark()
                 self._mark_problem = ""
             except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
-                self._mark_problem = words(error)
+                self._mark_problem = format_error(error)
         self._tell_copies()
         return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
 
@@ -334,7 +334,7 @@ class Primary(Role):
     async def _release(self) -> float:
         volume, sending = self.volume, self._sending
         if self._has_users:
-            return LOOK_S
+            return POLL_INTERVAL_S
         if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
             if self._dirty or sending.newest is None:
                 if not is_incremental(volume.storage):
@@ -364,7 +364,7 @@ async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambd
         if not told and trio.current_time() > began_s + 1:
             told = True
             waiting()
-        with trio.move_on_after(LOOK_S if role is not None else LOOK_S / 10):
+        with trio.move_on_after(POLL_INTERVAL_S if role is not None else POLL_INTERVAL_S / 10):
             await (role.changed.next if role is not None else trio.Event()).wait()
 
 

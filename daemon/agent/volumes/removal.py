@@ -24,7 +24,7 @@ RETRY_S = 5.0
 REST_S = 1.0  # tasks are forgotten many at a time
 
 
-class VolumeAgent:
+class VolumeRemover:
     """Follows the view; one deletion at a time, tried again until it has worked."""
 
     def __init__(self, volumes: LocalVolumes, view: HostView, reports: Reports) -> None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import grpc
 import trio
 
-from daemon.agent.volumes.role import Role, words
+from daemon.agent.volumes.role import Role, format_error
 from daemon.node.rpc.relay import begun, host_method, relay
 from proto.process.side_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
@@ -114,7 +114,7 @@ class Sending:
                     sender.failures += 1
                     sender.cramped = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
                     if sender.failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
-                        sender.told.problem = words(error)
+                        sender.told.problem = format_error(error)
                         logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
                 sender.busy = False
                 role.changed.set()

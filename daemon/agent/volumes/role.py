@@ -39,7 +39,7 @@ TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones ho
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
 
 
-def words(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     if not isinstance(error, EXPECTED):
         logger.error("unexpected failure of a volume", exc_info=error)
     return (error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)) or type(error).__name__
@@ -119,7 +119,7 @@ class Role:
                 async with self.lock:
                     wait_s = math.inf if self.volume.search.restored else await self.step()
             except Exception as error:
-                if (problem := words(error)) != self.report.problem:
+                if (problem := format_error(error)) != self.report.problem:
                     logger.warning("volume %s: %s", full_name(self.volume), problem)
                 self.report.problem, self.report.missing = problem, isinstance(error, Missing)
                 self.tell()

@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.volumes.presence import Presence
-from daemon.agent.volumes.primary import LOOK_S, visit
+from daemon.agent.volumes.primary import POLL_INTERVAL_S, visit
 from daemon.agent.volumes.role import Copy, Host
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
@@ -62,7 +62,7 @@ class VolumeServing:
                 role = self._host.roles.get(header.volume_id)
                 if isinstance(role, Copy) and (role.volume.node_id, role.report.claim) == (node_id, header.claim):
                     return role
-                await trio.sleep(LOOK_S / 4)
+                await trio.sleep(POLL_INTERVAL_S / 4)
         raise Refused("this host keeps no copy for that claim", Kind.NOT_POSSIBLE)
 
     @contextlib.asynccontextmanager
@@ -71,7 +71,7 @@ class VolumeServing:
         volume = None
         with trio.move_on_after(NEWS_S_MAX if volume_id else 0):
             while (volume := self._host.view.volume(volume_id)) is None:  # noqa: ASYNC110 only after a change
-                await trio.sleep(LOOK_S / 4)
+                await trio.sleep(POLL_INTERVAL_S / 4)
         if volume is None:
             raise StorageFailure("it is not on this host")
         if volume.HasField("claim"):

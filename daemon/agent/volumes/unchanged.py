@@ -15,7 +15,7 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 5.0  # an edit that the app made later than this before its host was lost stays on that host
+POLL_INTERVAL_S = 5.0  # an edit that the app made later than this before its host was lost stays on that host
 
 
 async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
@@ -29,4 +29,4 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)
             reports.volumes_unchanged([])
-        await beat.sleep(LOOK_S)
+        await beat.sleep(POLL_INTERVAL_S)

@@ -10,7 +10,7 @@ from daemon.state.draft import preview
 from proto.process import clock
 
 
-class ClockJumps:
+class ClockJumpController:
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self._offset_s = math.inf  # of the time of day from the monotonic clock: the largest since the last correction

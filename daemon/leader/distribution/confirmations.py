@@ -39,7 +39,7 @@ class Confirmations:
         """Every host that is up has applied all changes of the matter up to this revision."""
         return min(min(self._open.get(each) or (self.revision,)) for each in (matter, ANY))
 
-    def is_calm(self) -> bool:
+    def is_clean(self) -> bool:
         return not self._open
 
     def standing(self, node_id: str) -> int:

@@ -161,7 +161,7 @@ class Outboxes:
 
     def withdrawn_revision(self, node_id: str) -> int:
         """`HostInstruction.cluster_network_revision`, for a host without news."""
-        if self._plan.confirmations.is_calm():
+        if self._plan.confirmations.is_clean():
             return self._plan.revision
         return min(self._plan.withdrawals(node_id).values(), default=self._plan.confirmations.settled(ANY))
 

@@ -28,7 +28,7 @@ CLEAR = 0
 
 
 @dataclass(frozen=True)
-class Way:
+class Mode:
     """`objects.EncryptionState` as a value."""
 
     sending: int = CLEAR
@@ -40,8 +40,8 @@ class Way:
         return tuple(epoch for epoch in self.receiving if epoch != self.sending)
 
 
-def way_of(state: objects.EncryptionState) -> Way:
-    return Way(state.sending, tuple(state.receiving) or (CLEAR,), state.epoch_last)
+def way_of(state: objects.EncryptionState) -> Mode:
+    return Mode(state.sending, tuple(state.receiving) or (CLEAR,), state.epoch_last)
 
 
 def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
@@ -78,13 +78,13 @@ def goal_of(cluster: objects.Cluster, now_unix_ms: int) -> int:
     return way.sending if way.sending and way.others else next_epoch(way)
 
 
-def next_epoch(way: Way) -> int:
+def next_epoch(way: Mode) -> int:
     """Never used before, and of the other kind than the one that is sent by."""
     epoch = way.epoch_last + 1
     return epoch + 1 if way.sending and epoch % 2 == way.sending % 2 else epoch
 
 
-def step(way: Way, goal: int, *, follows: bool, rested: bool, ready: bool) -> Way | None:
+def step(way: Mode, goal: int, *, follows: bool, rested: bool, ready: bool) -> Mode | None:
     """The next step towards sending by `goal`; None where there is nothing to do, or it is to be waited for.
 
     `follows`: every host that is up acknowledged `way` and the keys of the others; `rested`: hosts have sent by
@@ -96,14 +96,14 @@ def step(way: Way, goal: int, *, follows: bool, rested: bool, ready: bool) -> Wa
         never_used = all(epoch > way.sending for epoch in way.others) and way.sending != CLEAR
         return _without_others(way) if way.others and (rested or never_used) else None
     if goal in way.receiving:
-        return Way(goal, way.receiving, way.epoch_last) if ready else None
+        return Mode(goal, way.receiving, way.epoch_last) if ready else None
     if way.others:
         return _without_others(way) if rested else None
-    return Way(way.sending, (way.sending, goal), max(way.epoch_last, goal))
+    return Mode(way.sending, (way.sending, goal), max(way.epoch_last, goal))
 
 
-def _without_others(way: Way) -> Way:
-    return Way(way.sending, (way.sending,), way.epoch_last)
+def _without_others(way: Mode) -> Mode:
+    return Mode(way.sending, (way.sending,), way.epoch_last)
 
 
 def nodes_up(store: Store) -> list[objects.Node]:
@@ -130,7 +130,7 @@ def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[ob
     ]
 
 
-def _at(cluster: objects.Cluster, way: Way, now_unix_ms: int) -> objects.Cluster:
+def _at(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluster:
     after = objects.Cluster()
     after.CopyFrom(cluster)
     state = after.encryption

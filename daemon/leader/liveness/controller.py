@@ -14,9 +14,9 @@ from daemon.leader.liveness.plan import (
     HOSTS_BYTES_MAX,
     Hold,
     Limits,
-    Signs,
-    calm_s,
+    LivenessSignals,
     falling_silent,
+    idle_wait_s,
     is_at_rest,
     is_blind,
     is_not_ready,
@@ -24,8 +24,8 @@ from daemon.leader.liveness.plan import (
     plan_liveness,
     unheard_and_expected,
 )
-from daemon.leader.liveness.prober import Knocking
-from daemon.leader.loops import CLOSE_LOOK_S
+from daemon.leader.liveness.prober import HostProber
+from daemon.leader.loops import CLOSE_POLL_S
 from daemon.leader.writer import Writer
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.state.draft import Draft
@@ -40,8 +40,8 @@ PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
 
-class Liveness:
-    """Of one time in office. Probes run in `nursery`; for the other arguments see `Signs`."""
+class LivenessController:
+    """Of one time in office. Probes run in `nursery`; for the other arguments see `LivenessSignals`."""
 
     def __init__(
         self,
@@ -57,9 +57,9 @@ class Liveness:
         address_of: AddressOf = as_given,
     ) -> None:
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
-        self._knocking = knocking = Knocking(clock, limits.down_s, sockets, address_of)
-        self._signs = Signs(
-            last_heard_s, clock(), knocking.answered_s, kept_out, first, knocking.unanswered_s, heartbeats_s
+        self._prober = prober = HostProber(clock, limits.down_s, sockets, address_of)
+        self._signals = LivenessSignals(
+            last_heard_s, clock(), prober.answered_s, kept_out, first, prober.unanswered_s, heartbeats_s
         )
         self.unheard = self.expected = 0  # hosts, at the last round
         self._hold: Hold | None = None
@@ -74,19 +74,19 @@ class Liveness:
 
     async def work(self) -> float:
         """Returns the seconds until a host may fall silent."""
-        store, signs, clock = self._writer.store, self._signs, self._clock
+        store, signals, clock = self._writer.store, self._signals, self._clock
         limits = self._limits.in_cluster_of(len(store.table(Node)))
         suspects = self._suspects(limits)
         self._follow_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
-        silent = [] if blind else falling_silent(store, signs, limits, clock(), suspects)
-        self._knocking.knock(self._nursery, silent, lambda node: (signs.down_s(node, limits) - limits.down_s) / 2)
+        silent = [] if blind else falling_silent(store, signals, limits, clock(), suspects)
+        self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
         node_ids, full = [node.meta.id for node in suspects], False
 
         def plan(draft: Draft) -> None:
             nonlocal full
             nodes = filter(None, map(draft.store.table(Node).get, node_ids))
-            plan_liveness(draft, signs, limits, clock(), nodes, self.hold_left_s(), blind)
+            plan_liveness(draft, signals, limits, clock(), nodes, self.hold_left_s(), blind)
             full = draft.size_bytes >= HOSTS_BYTES_MAX
 
         if suspects:
@@ -99,15 +99,15 @@ class Liveness:
             return 0
         self._stop_watching(node_ids, limits)
         pause_s = min(len(suspects) * PAUSE_S_PER_SUSPECT, PAUSE_S_MAX)
-        return max(calm_s(store, signs, limits, clock(), self._watched), CLOSE_LOOK_S, pause_s)
+        return max(idle_wait_s(store, signals, limits, clock(), self._watched), CLOSE_POLL_S, pause_s)
 
     def _suspects(self, limits: Limits) -> list[Node]:
-        nodes, signs, now_s = self._writer.store.table(Node), self._signs, self._clock()
-        heard_s, slower, watched, resting = signs.last_heard_s, signs.heartbeats_s, self._watched, self._resting
+        nodes, signals, now_s = self._writer.store.table(Node), self._signals, self._clock()
+        heard_s, slower, watched, resting = signals.last_heard_s, signals.heartbeats_s, self._watched, self._resting
         if self._changed.lost:
             self._changed = nodes.follow()
             watched.update(nodes.by_id())
-        watched.update(self._changed.take(), signs.kept_out)
+        watched.update(self._changed.take(), signals.kept_out)
         watched.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
         overdue_s, half = now_s - limits.down_s / 2, SILENCE_HEARTBEATS_MAX / 2
         watched.update(
@@ -125,18 +125,18 @@ class Liveness:
         return list(filter(None, map(nodes.get, sorted(watched))))
 
     def _stop_watching(self, node_ids: list[str], limits: Limits) -> None:
-        store, signs, now_s = self._writer.store, self._signs, self._clock()
+        store, signals, now_s = self._writer.store, self._signals, self._clock()
         for node in filter(None, map(store.table(Node).get, node_ids)):
             node_id = node.meta.id
-            if is_at_rest(store, node, signs, limits, now_s):
-                self._resting[node_id] = signs.last_heard_s.get(node_id)
-            elif is_not_ready(node) or node.awaited_until_unix_ms or not signs.in_session(node_id):
+            if is_at_rest(store, node, signals, limits, now_s):
+                self._resting[node_id] = signals.last_heard_s.get(node_id)
+            elif is_not_ready(node) or node.awaited_until_unix_ms or not signals.in_session(node_id):
                 continue
             self._watched.remove(node_id)
 
     def _follow_hold(self, suspects: list[Node], limits: Limits) -> None:
         now_s, held = self._clock(), bool(self.hold_left_s())
-        self.unheard, self.expected = unheard_and_expected(self._writer.store, suspects, self._signs, limits, now_s)
+        self.unheard, self.expected = unheard_and_expected(self._writer.store, suspects, self._signals, limits, now_s)
         self._hold = next_hold(self._hold, self.unheard, self.expected, limits, now_s)
         if self.hold_left_s() and not held:
             logger.warning(

@@ -79,7 +79,7 @@ class Hold:
 
 
 @dataclass(frozen=True)
-class Signs:
+class LivenessSignals:
     """What there is of hosts, by node id: `last_heard_s` a report, `answered_s` an answer of the kernel. `started_s`:
     when this leader took office; `kept_out`: why the host's session is refused, in words; `first`: nobody is known
     to have led before this leader, so the whole cluster had stopped; `unanswered_s`: when a probe last failed;
@@ -125,7 +125,7 @@ class Signs:
 
 def plan_liveness(
     draft: Draft,
-    signs: Signs,
+    signals: LivenessSignals,
     limits: Limits,
     now_s: float,
     nodes: Iterable[objects.Node] | None = None,
@@ -138,22 +138,22 @@ def plan_liveness(
     for node in draft.store.table(objects.Node) if nodes is None else nodes:
         if draft.size_bytes >= HOSTS_BYTES_MAX:
             break
-        if blind and signs.is_overdue(node, now_s, limits) and host_is_up(node):
+        if blind and signals.is_overdue(node, now_s, limits) and host_is_up(node):
             continue
-        state, why = _judged(node, signs, limits, now_s, bool(hold_left_s))
-        until_unix_ms = 0 if node.held else _awaited_until(node, signs, limits, draft.now_unix_ms)
+        state, why = _evaluate(node, signals, limits, now_s, bool(hold_left_s))
+        until_unix_ms = 0 if node.held else _awaited_until(node, signals, limits, draft.now_unix_ms)
         held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             why = "not back since the whole cluster stopped; its tasks wait for it"
-        elif state == objects.NODE_STATE_DOWN and node.meta.id not in signs.kept_out:
+        elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.kept_out:
             until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
             held, why = bool(until_unix_ms), _HELD if until_unix_ms else why
         if node.held and not held and why == node.state_message:
             why = "not heard of"
         same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
-        answers = signs.answers(node, now_s, limits)
-        if same and (why == node.state_message or node.meta.id not in signs.kept_out):
-            if state == objects.NODE_STATE_DOWN and not answers and signs.probe_failed(node.meta.id):
+        answers = signals.answers(node, now_s, limits)
+        if same and (why == node.state_message or node.meta.id not in signals.kept_out):
+            if state == objects.NODE_STATE_DOWN and not answers and signals.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(draft, node)
             continue
         after = draft.edit(node)
@@ -170,43 +170,45 @@ def plan_liveness(
 
 
 def falling_silent(
-    store: Store, signs: Signs, limits: Limits, now_s: float, nodes: Iterable[objects.Node] | None = None
+    store: Store, signals: LivenessSignals, limits: Limits, now_s: float, nodes: Iterable[objects.Node] | None = None
 ) -> list[objects.Node]:
     """Hosts that have been silent for half of what makes them down, and are not down or still have endpoints:
     whose kernels are to be asked. `nodes`: only among these."""
     return [
         node
         for node in (store.table(objects.Node) if nodes is None else nodes)
-        if signs.is_overdue(node, now_s, limits) and (host_is_up(node) or _reachable_tasks(store, node))
+        if signals.is_overdue(node, now_s, limits) and (host_is_up(node) or _reachable_tasks(store, node))
     ]
 
 
-def is_at_rest(store: Store, node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> bool:
+def is_at_rest(store: Store, node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float) -> bool:
     """Whether the host is down, and stays as it is until it is heard or changed."""
     if node.state != objects.NODE_STATE_DOWN or node.awaited_until_unix_ms or _reachable_tasks(store, node):
         return False
-    return not signs.in_session(node.meta.id) or signs.silent_s(node.meta.id, now_s) > signs.down_s(node, limits)
+    return not signals.in_session(node.meta.id) or signals.silent_s(node.meta.id, now_s) > signals.down_s(node, limits)
 
 
-def calm_s(store: Store, signs: Signs, limits: Limits, now_s: float, watched: Iterable[str] | None = None) -> float:
+def idle_wait_s(
+    store: Store, signals: LivenessSignals, limits: Limits, now_s: float, watched: Iterable[str] | None = None
+) -> float:
     """For how long no host with the configured heartbeat can be `falling_silent`; 0 unless every host is ready and in
     session. `watched`: ids of nodes, among them all that are not in session."""
-    nodes, heard_s = store.table(objects.Node), signs.last_heard_s
-    if nodes.where(is_not_ready) or not all(map(signs.in_session, nodes.by_id() if watched is None else watched)):
+    nodes, heard_s = store.table(objects.Node), signals.last_heard_s
+    if nodes.where(is_not_ready) or not all(map(signals.in_session, nodes.by_id() if watched is None else watched)):
         return 0.0
-    quick = filterfalse(signs.heartbeats_s.get, heard_s)  # no Python runs for the others
+    quick = filterfalse(signals.heartbeats_s.get, heard_s)  # no Python runs for the others
     earliest_s = min((heard_s[node_id] for node_id in quick if node_id in nodes), default=now_s)
     return max(limits.down_s / 2 - (now_s - earliest_s), 0.0)
 
 
 def unheard_and_expected(
-    store: Store, suspects: Collection[objects.Node], signs: Signs, limits: Limits, now_s: float
+    store: Store, suspects: Collection[objects.Node], signals: LivenessSignals, limits: Limits, now_s: float
 ) -> tuple[int, int]:
     """How many hosts are overdue, and of how many that should be heard. `suspects` include all of the first."""
     nodes = store.table(objects.Node)
     unheard = sum(
-        (node.held and signs.silent_s(node.meta.id, now_s) >= now_s - signs.started_s)
-        or (not _is_given_up(node) and signs.is_overdue(node, now_s, limits))
+        (node.held and signals.silent_s(node.meta.id, now_s) >= now_s - signals.started_s)
+        or (not _is_given_up(node) and signals.is_overdue(node, now_s, limits))
         for node in suspects
     )
     return unheard, len(nodes) - len(nodes.where(_is_given_up))
@@ -238,43 +240,43 @@ def host_is_up(node: objects.Node) -> bool:
     return node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)
 
 
-def _judged(
-    node: objects.Node, signs: Signs, limits: Limits, now_s: float, holding: bool
+def _evaluate(
+    node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float, holding: bool
 ) -> tuple[objects.NodeState.ValueType, str]:
     """The state that the host is in, and why."""
     node_id = node.meta.id
-    silent_s, down_s = signs.silent_s(node_id, now_s), signs.down_s(node, limits)
+    silent_s, down_s = signals.silent_s(node_id, now_s), signals.down_s(node, limits)
     if silent_s <= down_s:
-        if signs.in_session(node_id):
+        if signals.in_session(node_id):
             missing = node.description.missing_features
             return objects.NODE_STATE_READY, f"lacks {'; '.join(missing)}" if missing else ""
         return node.state, node.state_message
-    if node_id in signs.kept_out:
-        return objects.NODE_STATE_DOWN, signs.kept_out[node_id]
-    answered = signs.answers(node, now_s, limits)
+    if node_id in signals.kept_out:
+        return objects.NODE_STATE_DOWN, signals.kept_out[node_id]
+    answered = signals.answers(node, now_s, limits)
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
-    if not host_is_up(node) or (not answered and signs.probe_failed(node_id)):
+    if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, said or f"not heard of for more than {down_s:g} s"
     # Its probe is under way; or thousands would be marked, and every host be told of each.
     if not answered or (holding and down_s > limits.down_s):
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
-    if min(silent_s, now_s - signs.started_s) > limits.restart_s and not holding:
+    if min(silent_s, now_s - signals.started_s) > limits.restart_s and not holding:
         why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, why
     return objects.NODE_STATE_SILENT, said or "the host answers, its fairwayd does not"
 
 
-def _awaited_until(node: objects.Node, signs: Signs, limits: Limits, now_unix_ms: int) -> int:
+def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits, now_unix_ms: int) -> int:
     """Until when its tasks wait for the host; 0: they do not, or not any more."""
-    if signs.in_session(node.meta.id) or node.meta.id in signs.kept_out:
+    if signals.in_session(node.meta.id) or node.meta.id in signals.kept_out:
         return 0
     latest_unix_ms = now_unix_ms + int(limits.return_s * 1000)
     if node.awaited_until_unix_ms:
         until_unix_ms = min(node.awaited_until_unix_ms, latest_unix_ms)  # this host's clock may have gone back
         return until_unix_ms if now_unix_ms < until_unix_ms else 0
-    return latest_unix_ms if signs.first and host_is_up(node) and limits.return_s else 0
+    return latest_unix_ms if signals.first and host_is_up(node) and limits.return_s else 0
 
 
 def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int:

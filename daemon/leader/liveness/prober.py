@@ -16,10 +16,10 @@ from proto.process.sockets import Sockets
 from proto.rules.paths import AddressOf, as_given
 
 ANSWER_TIMEOUT_S_MAX = 1.0
-KNOCKS_AT_ONCE_MAX = 512  # the others have their turn at the next look
+PROBES_AT_ONCE_MAX = 512  # the others have their turn at the next look
 
 
-class Knocking:
+class HostProber:
     """`answered_s`, `unanswered_s`: node id -> when its kernel last did so, by the clock. A host that is asked after
     half of `down_s` has answered or failed to before `down_s` is over."""
 
@@ -35,7 +35,7 @@ class Knocking:
         self._asked_s: dict[str, float] = {}
         self._under_way: set[str] = set()
 
-    def knock(
+    def probe_hosts(
         self,
         nursery: trio.Nursery,
         nodes: Iterable[objects.Node],
@@ -53,7 +53,7 @@ class Knocking:
             for node in nodes
             if node.meta.id not in self._under_way and waited_s(node) >= self._timeout_s + longer_s(node)
         ]
-        for node in sorted(due, key=waited_s, reverse=True)[: KNOCKS_AT_ONCE_MAX - len(self._under_way)]:
+        for node in sorted(due, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._under_way)]:
             self._asked_s[node.meta.id] = now_s
             self._under_way.add(node.meta.id)
             nursery.start_soon(self._ask, node.meta.id, node.address, node.api_port)

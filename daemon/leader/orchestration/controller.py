@@ -19,7 +19,7 @@ from raft.store import Change, ChangeBatch, Store
 if TYPE_CHECKING:
     from daemon.leader.orchestration.plan import PassResult
     from daemon.leader.orchestration.sweep import Sweep
-    from daemon.leader.orchestration.work_queue import Agenda
+    from daemon.leader.orchestration.work_queue import WorkQueue
 
 logger = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ RELEVANT_TABLES = frozenset(
     {"addresses", "apps", "clusters", "images", "nodes", "services", "tasks", "tenants", "volumes"}
 )
 SHARE_MAX = 0.1  # of the time, while much changes
-LOOK_AGAIN_S_MAX = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
+FULL_PASS_INTERVAL_S = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
 ROUND_S_MAX = 1.0  # of passes without a pause
 SLICE_EVERY_S = 1.0  # of a sweep
 MISSED = "the full pass found work that no change had led to"
@@ -53,9 +53,9 @@ class Orchestrator:
         self.boundary = boundary
         self._writer = writer
         self._now_unix_ms = now_unix_ms
-        self._parts: tuple[Agenda, Sweep] | None = None
-        self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
-        self._look_at_s = 0.0
+        self._parts: tuple[WorkQueue, Sweep] | None = None
+        self._sweep_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
+        self._poll_at_s = 0.0
         self._revision = 0  # of the store at the last pass
 
     def has_finished(self, revision: int) -> bool:
@@ -64,50 +64,52 @@ class Orchestrator:
 
     async def work(self) -> float:
         """Plans and commits what is due; seconds until the next time, if nothing relevant changes before."""
-        agenda, sweep = self._parts = self._parts or await self._begin()
+        work_queue, sweep = self._parts = self._parts or await self._begin()
         began_s = trio.current_time()
 
         def plan_now(draft: Draft) -> PassResult:
             self._revision = draft.store.revision
-            return agenda.plan(draft)
+            return work_queue.plan(draft)
 
-        more = self._revision != self._writer.store.revision or began_s >= self._look_at_s or not self._wait_s(agenda)
+        more = (
+            self._revision != self._writer.store.revision or began_s >= self._poll_at_s or not self._wait_s(work_queue)
+        )
         while more:
-            self._look_at_s = 0.0  # should it fail
+            self._poll_at_s = 0.0  # should it fail
             planned = await self._writer.commit(plan_now)
-            agenda.committed(planned)
-            more = planned.more or agenda.in_round
+            work_queue.committed(planned)
+            more = planned.more or work_queue.in_round
             if not more:
                 self._finished_revision = self._revision
             await trio.lowlevel.checkpoint()
             if more and trio.current_time() - began_s >= ROUND_S_MAX:
                 return 0.0
-            self._look_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+            self._poll_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         if trio.current_time() >= self._sweep_at_s:
             self._sweep_at_s = beat.due(SLICE_EVERY_S)
             if missed := sweep.step(self._now_unix_ms()):
                 logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
-                self._look_at_s = 0.0
+                self._poll_at_s = 0.0
             if not sweep.under_way:
-                self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
-        return min(self._wait_s(agenda), max(min(self._sweep_at_s, self._look_at_s) - trio.current_time(), 0))
+                self._sweep_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
+        return min(self._wait_s(work_queue), max(min(self._sweep_at_s, self._poll_at_s) - trio.current_time(), 0))
 
-    def _wait_s(self, agenda: Agenda) -> float:
-        if agenda.in_round:  # also when a sweep has taken a timer off
+    def _wait_s(self, work_queue: WorkQueue) -> float:
+        if work_queue.in_round:  # also when a sweep has taken a timer off
             return 0.0
-        wake_at_unix_ms = agenda.wake_at_unix_ms
-        return LOOK_AGAIN_S_MAX if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
+        wake_at_unix_ms = work_queue.wake_at_unix_ms
+        return FULL_PASS_INTERVAL_S if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
 
-    async def _begin(self) -> tuple[Agenda, Sweep]:
+    async def _begin(self) -> tuple[WorkQueue, Sweep]:
         # The scheduler's NumPy takes 20 MB and some tenths of a second to load: only a host that leads pays for it, and
         # nothing else waits meanwhile.
         if "daemon.leader.orchestration.plan" not in sys.modules:
             await trio.to_thread.run_sync(importlib.import_module, "daemon.leader.orchestration.plan")
         from daemon.leader.orchestration.sweep import Sweep
-        from daemon.leader.orchestration.work_queue import Agenda
+        from daemon.leader.orchestration.work_queue import WorkQueue
 
-        agenda = Agenda(self._writer.store, boundary=self.boundary)
-        return agenda, Sweep(self._writer.store, agenda)
+        work_queue = WorkQueue(self._writer.store, boundary=self.boundary)
+        return work_queue, Sweep(self._writer.store, work_queue)
 
 
 def relevant(batch: ChangeBatch) -> bool:

@@ -26,7 +26,7 @@ from daemon.leader.orchestration.services.removal import (
 )
 from daemon.leader.orchestration.services.replicas import plan_service
 from daemon.leader.orchestration.services.secrets import files_of, remove_unused_files
-from daemon.leader.orchestration.services.steady_state import Unrest, by_slots, unrest_of
+from daemon.leader.orchestration.services.steady_state import PendingWork, by_slots, pending_work_of
 from daemon.state.companions import shares
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
@@ -43,7 +43,7 @@ class PassResult:
     wake_at_unix_ms: int | None
     more: bool
     # For the agenda:
-    planned: Mapping[str, Unrest] = field(default_factory=dict)  # the services that it got through
+    planned: Mapping[str, PendingWork] = field(default_factory=dict)  # the services that it got through
     waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may take further
     last_wake_at_unix_ms: int | None = None  # of the steps that come after the services
 
@@ -93,21 +93,23 @@ def _absent_of(task: objects.Task) -> tuple[str, ...]:
     return (task.service_id,) if task.HasField("absence") else ()
 
 
-def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, Unrest]:
+def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, PendingWork]:
     planned = {}
     for service_id in sorted(scope.services, key=lambda each: _turn(draft.store, each)):
         if draft.full:
             break
-        unrest = draft.isolate(service_id, _plan_one_service, draft, nodes, service_id, scope.services[service_id])
+        pending_work = draft.isolate(
+            service_id, _plan_one_service, draft, nodes, service_id, scope.services[service_id]
+        )
         if not draft.full:
-            planned[service_id] = unrest or Unrest(frozenset())  # the agenda brings one with a fault back
+            planned[service_id] = pending_work or PendingWork(frozenset())  # the agenda brings one with a fault back
         draft.forget_unchanged(objects.Service, service_id)
     return planned
 
 
 def _plan_one_service(
     draft: Draft, nodes: Mapping[str, objects.Node], service_id: str, slots: set[int] | None
-) -> Unrest:
+) -> PendingWork:
     if slots is not None and not by_slots(draft, draft.get(objects.Service, service_id), slots):
         slots = None
     absent = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
@@ -120,4 +122,4 @@ def _plan_one_service(
         plan_job(draft, resolve_image(draft, service), nodes)
     else:
         plan_service(draft, resolve_image(draft, service), nodes, slots)
-    return unrest_of(draft, service_id, slots, nodes, draft.take_wake())
+    return pending_work_of(draft, service_id, slots, nodes, draft.take_wake())

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.scope import Scope
 from daemon.leader.orchestration.services.steady_state import has_separate_slots
-from daemon.leader.orchestration.work_queue import SLOT_WEIGHT, Agenda, weight_of
+from daemon.leader.orchestration.work_queue import SLOT_WEIGHT, WorkQueue, weight_of
 from daemon.state.draft import preview
 from daemon.state.services import follows_hosts
 from proto import objects_pb2 as objects
@@ -19,9 +19,9 @@ WEIGHT_MAX = 200  # of a slice, as in work_queue.py: under 10 ms
 class Sweep:
     """Of one time in office."""
 
-    def __init__(self, store: Store, agenda: Agenda) -> None:
+    def __init__(self, store: Store, work_queue: WorkQueue) -> None:
         self._store = store
-        self._agenda = agenda
+        self._work_queue = work_queue
         self._slices: Iterator[Scope] = iter(())
         self._next: Scope | None = None
 
@@ -36,18 +36,20 @@ class Sweep:
             self._slices = self._sliced()
             self._next = next(self._slices)
         scope, self._next = self._next, next(self._slices, None)
-        due = self._agenda.due(now_unix_ms)
+        due = self._work_queue.due(now_unix_ms)
         scope.services = {key: slots for key, slots in scope.services.items() if key not in due.services}
         scope.nodes -= due.nodes
         scope.volumes -= due.volumes
         scope.apps -= due.apps
         scope.files -= due.files
         for service_id in scope.services:
-            scope.add_service(service_id, self._agenda.unrest_of(service_id).slots)
+            scope.add_service(service_id, self._work_queue.pending_work_of(service_id).slots)
         ids = (f"new-{number}" for number in range(1 << 30))
-        found = preview(lambda draft: plan(draft, scope, self._agenda.boundary), self._store, now_unix_ms, ids.__next__)
+        found = preview(
+            lambda draft: plan(draft, scope, self._work_queue.boundary), self._store, now_unix_ms, ids.__next__
+        )
         if len(found):
-            self._agenda.add(scope)
+            self._work_queue.add(scope)
         return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
 
     def _sliced(self) -> Iterator[Scope]:

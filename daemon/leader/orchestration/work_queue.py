@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from daemon.leader.orchestration.plan import PassResult, plan
 from daemon.leader.orchestration.scope import AppName, Scope
 from daemon.leader.orchestration.services.secrets import files_of, versions_of
-from daemon.leader.orchestration.services.steady_state import Unrest, has_separate_slots
+from daemon.leader.orchestration.services.steady_state import PendingWork, has_separate_slots
 from daemon.state.draft import Draft
 from daemon.state.services import follows_hosts
 from proto.objects_pb2 import App, Image, Network, Node, Service, Task, TaskFile, Tenant, Volume
@@ -32,10 +32,10 @@ SERVICE_WEIGHT = 5  # besides its tasks
 SLOT_WEIGHT = 3
 ROUND_MS_MAX = 2_000
 
-_AT_REST = Unrest(frozenset())
+_AT_REST = PendingWork(frozenset())
 
 
-class Agenda:
+class WorkQueue:
     """Of one time in office; its first round is everything. Call `plan`, and `committed` if the plan was."""
 
     def __init__(
@@ -51,10 +51,10 @@ class Agenda:
         self._round_unix_ms = 0
         self._open: Scope | None = None  # of a plan that is not known to be committed
         self._waiting = Scope()
-        self._unrest: dict[str, Unrest] = {}  # of services that are restless or wait for a time
+        self._pending_work: dict[str, PendingWork] = {}  # of services that are restless or wait for a time
         self._restless: dict[AppName, set[str]] = {}
         self._apps: dict[str, AppName] = {}  # of those in `_restless`
-        self._timers: list[tuple[int, str]] = []  # a heap; `_unrest` tells which still count
+        self._timers: list[tuple[int, str]] = []  # a heap; `_pending_work` tells which still count
         self._last_wake_at_unix_ms: int | None = None
 
     @property
@@ -64,13 +64,13 @@ class Agenda:
 
     @property
     def wake_at_unix_ms(self) -> int | None:
-        while self._timers and self.unrest_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
+        while self._timers and self.pending_work_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
             heapq.heappop(self._timers)
         wakes = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
         return min((each for each in wakes if each is not None), default=None)
 
-    def unrest_of(self, service_id: str) -> Unrest:
-        return self._unrest.get(service_id, _AT_REST)
+    def pending_work_of(self, service_id: str) -> PendingWork:
+        return self._pending_work.get(service_id, _AT_REST)
 
     def due(self, now_unix_ms: int) -> Scope:
         """All that coming passes will look at, as far as is known now. Never alter it."""
@@ -98,7 +98,7 @@ class Agenda:
             service_id = self._round.popleft()
             if service_id in due.services:
                 scope.add_service(service_id, due.services.pop(service_id))
-                scope.add_service(service_id, self.unrest_of(service_id).slots)
+                scope.add_service(service_id, self.pending_work_of(service_id).slots)
                 weight += weight_of(self.store, service_id, scope.services[service_id])
         if not 0 <= now_unix_ms - self._round_unix_ms < ROUND_MS_MAX:
             self._round.clear()
@@ -114,9 +114,9 @@ class Agenda:
         """Of the last plan."""
         scope, self._open = self._open, None
         assert scope is not None
-        for service_id, unrest in planned.planned.items():
+        for service_id, pending_work in planned.planned.items():
             del scope.services[service_id]
-            self._note(service_id, unrest)
+            self._note(service_id, pending_work)
         if planned.more:
             self._put_back(scope)
         elif scope.last:
@@ -132,20 +132,20 @@ class Agenda:
         self._due.add(scope)
         self._round.extendleft(reversed(scope.services))
 
-    def _note(self, service_id: str, unrest: Unrest) -> None:
-        before = self._unrest.pop(service_id, _AT_REST)
-        if unrest != _AT_REST:
-            self._unrest[service_id] = unrest
-        if unrest.wake_at_unix_ms is not None and unrest.wake_at_unix_ms != before.wake_at_unix_ms:
-            heapq.heappush(self._timers, (unrest.wake_at_unix_ms, service_id))
-            if len(self._timers) > 2 * len(self._unrest) + 100:
-                wakes = ((each.wake_at_unix_ms, key) for key, each in self._unrest.items())
+    def _note(self, service_id: str, pending_work: PendingWork) -> None:
+        before = self._pending_work.pop(service_id, _AT_REST)
+        if pending_work != _AT_REST:
+            self._pending_work[service_id] = pending_work
+        if pending_work.wake_at_unix_ms is not None and pending_work.wake_at_unix_ms != before.wake_at_unix_ms:
+            heapq.heappush(self._timers, (pending_work.wake_at_unix_ms, service_id))
+            if len(self._timers) > 2 * len(self._pending_work) + 100:
+                wakes = ((each.wake_at_unix_ms, key) for key, each in self._pending_work.items())
                 self._timers = sorted((at, key) for at, key in wakes if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
             self._restless[app].remove(service_id)
             if not self._restless[app]:
                 del self._restless[app]
-        if unrest.restless and (service := self.store.get(Service, service_id)) is not None:
+        if pending_work.restless and (service := self.store.get(Service, service_id)) is not None:
             app = self._apps[service_id] = (service.meta.tenant, service.app)
             self._restless.setdefault(app, set()).add(service_id)
 
@@ -159,7 +159,7 @@ class Agenda:
         if went_back or not all(map(self._follows, KINDS)):
             self._followed = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
             self._due.add(Scope.everything(self.store))
-            self._wake(self._unrest)
+            self._wake(self._pending_work)
             return
         apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
         self._touch_by_parts()
@@ -186,8 +186,8 @@ class Agenda:
     def _touch_by_time(self, now_unix_ms: int) -> Iterator[AppName]:
         while self._timers and self._timers[0][0] <= now_unix_ms:
             at_unix_ms, service_id = heapq.heappop(self._timers)
-            if (unrest := self.unrest_of(service_id)).wake_at_unix_ms == at_unix_ms:
-                self._unrest[service_id] = Unrest(unrest.slots)
+            if (pending_work := self.pending_work_of(service_id)).wake_at_unix_ms == at_unix_ms:
+                self._pending_work[service_id] = PendingWork(pending_work.slots)
                 self._wake([service_id])
                 if (service := self.store.get(Service, service_id)) is not None:
                     yield service.meta.tenant, service.app

@@ -29,7 +29,7 @@ CHANGE_TIMEOUT_S = 35.0  # above the time in which a newcomer must catch up (raf
 TOLD_AT_ONCE_MAX = 8  # members without a vote that get the log at the same time
 
 
-class Voters:
+class VoterController:
     """Runs while this host leads."""
 
     def __init__(self, member: Member, writer: Writer, now_unix_ms: Callable[[], int], replace_ms: int) -> None:
@@ -58,7 +58,7 @@ class Voters:
         await self._writer.commit(lambda draft: record_voters(draft, voters))
         in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
         ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
-        return beat.until_calm_s() if step is None and in_touch and ready and not self._telling else None
+        return beat.until_idle_beat_s() if step is None and in_touch and ready and not self._telling else None
 
     async def _take_vote_of_lost_disk(self, node_id: str) -> None:
         """Its new log is that of a newcomer; it gets a vote again as any host of its role does."""

@@ -11,7 +11,7 @@ from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.findings.host import HostFacts
 from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
 from daemon.monitoring.doctor.host_check import standing_facts
-from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.host_context import HostContext
 from daemon.network.ingress.traffic import failing_text
 from net.proxy.model import full_name
 from proto.alerts_pb2 import Symptom, Symptoms
@@ -20,12 +20,12 @@ from spec.alerts import OOM_KILL, ROUTE_FAILING
 from spec.words import advice_in
 
 
-class HostSymptoms:
+class AlertAgent:
     """`failing_routes`: each as (service, route), with the service as the proxy calls it."""
 
     def __init__(
         self,
-        subject: Subject,
+        subject: HostContext,
         reports: Reports,
         logs: LogWatch,
         failing_routes: Callable[[], Collection[tuple[str, str]]],

@@ -16,11 +16,11 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
-from daemon.leader.leadership import Leading
+from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
 from daemon.monitoring.alerts.log_lines import LINES_MAX, shown_line
-from daemon.monitoring.alerts.object_problems import Surroundings, is_watched, problem_of_fault, problems_of
-from daemon.monitoring.alerts.plan import Durations, Look, plan_alerts
+from daemon.monitoring.alerts.object_problems import AlertContext, is_watched, problem_of_fault, problems_of
+from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
 from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open
 from daemon.node.errors import Refused
@@ -90,7 +90,7 @@ def alert_metrics(voter: VoterContext) -> Iterator[Family]:
 class AlertController:
     """Keeps the stored alerts current, for one term of the leader."""
 
-    def __init__(self, voter: VoterContext, leading: Leading, images: Images = dict) -> None:
+    def __init__(self, voter: VoterContext, leading: Term, images: Images = dict) -> None:
         self._images, self._boundary = images, RoundFaultBoundary("alerts")
         self.leading, self.changes = leading, voter.store.watch(CHANGES_MAX)
         leading.cleanup.callback(self.changes.close)
@@ -103,7 +103,7 @@ class AlertController:
         self._authorities = (0, 0)
 
     def loop(self) -> Loop:
-        return Loop("alerts", beat.CALM_S, self.work, boundary=self._boundary)
+        return Loop("alerts", beat.IDLE_INTERVAL_S, self.work, boundary=self._boundary)
 
     async def work(self) -> float | None:
         store = self._store
@@ -116,7 +116,7 @@ class AlertController:
             return None
         now_s = clock.monotonic_s()
         self._durations.note(problems, store.table(Alert), now_s, clock.unix_ms())
-        look = Look(problems, self._durations, now_s, removed)
+        look = Observation(problems, self._durations, now_s, removed)
         logs: dict[str, Sequence[str]] = {}
         plan = partial(plan_alerts, look=look, logs=logs)
         if trial := preview(plan, store, clock.unix_ms(), new_id):
@@ -131,7 +131,7 @@ class AlertController:
         alerts = [each for each in self._store.table(Alert) if is_open(each)]
         symptoms, images = self._symptoms(), self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
-        around = Surroundings(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
+        around = AlertContext(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
@@ -205,7 +205,7 @@ class AlertController:
             request = ReadLogRequest(task_id=task.meta.id, tail_lines=LINES_MAX)
             async with room:
                 with contextlib.suppress(Refused, grpc.aio.AioRpcError):
-                    await self._voter.pass_on(task.node_id, "ReadLog", request, take, timeout=LOGS_S_MAX)
+                    await self._voter.forward_to(task.node_id, "ReadLog", request, take, timeout=LOGS_S_MAX)
 
         with trio.move_on_after(LOGS_S_MAX):
             async with trio.open_nursery() as nursery:
@@ -221,7 +221,7 @@ def _fires(before: Any, after: Any) -> bool:
     return before is None or (before.state, before.severity) != (after.state, after.severity)
 
 
-def _depends_on_host(alert: Alert, around: Surroundings) -> bool:
+def _depends_on_host(alert: Alert, around: AlertContext) -> bool:
     """Whether only its host can say that the problem is over. The tasks of a host that is down run elsewhere."""
     if alert.meta.name in DEFAULT_ALERTS and alert.meta.name not in REPORTED:
         return False

@@ -43,8 +43,8 @@ class Seen:
 
 def symptoms_of(seen: Seen, before: Iterable[Symptom]) -> list[Symptom]:
     """One for each rule and subject; the most important first."""
-    found = _by_key(_judged(seen, margin=False))
-    for key, near in _by_key(_judged(seen, margin=True)).items():
+    found = _by_key(_evaluate(seen, margin=False))
+    for key, near in _by_key(_evaluate(seen, margin=True)).items():
         found.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
     for old in before:
         new = found.get(key := (old.subject_id, old.alert))
@@ -59,7 +59,7 @@ def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
     return {(each.subject_id, each.alert): each for each in ranked}
 
 
-def _judged(seen: Seen, margin: bool) -> Iterator[Symptom]:
+def _evaluate(seen: Seen, margin: bool) -> Iterator[Symptom]:
     yield from seen.others
     share = FREE_MARGIN if margin else 1.0
     disks = [

@@ -60,7 +60,7 @@ _OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDU
 
 
 @dataclass
-class Surroundings:
+class AlertContext:
     """The cluster at one moment. `symptoms`: by the subject's id, each with its host's. `voters`: by id, whether the
     leader hears it. `authorities`: until when the CAs of hosts and of routes are valid; 0: there is none. `images`:
     by the service's id, what its registry said last."""
@@ -113,7 +113,7 @@ class Surroundings:
         return False
 
 
-def problems_of(subject: Any, around: Surroundings) -> list[Problem]:
+def problems_of(subject: Any, around: AlertContext) -> list[Problem]:
     """At most one of each name, the worst."""
     match subject:
         case objects.Service():
@@ -167,7 +167,7 @@ def _host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:
     return [(node_id, name) for name in (names.HOST_DOWN, *rules) for node_id in sorted(node_ids)]
 
 
-def _of_host(node: objects.Node, around: Surroundings) -> Iterator[Problem]:
+def _of_host(node: objects.Node, around: AlertContext) -> Iterator[Problem]:
     node_id, name = node.meta.id, node.meta.name
     planned = around.any_planned([node_id])
     if node.state == objects.NODE_STATE_DOWN:
@@ -194,7 +194,7 @@ def _of_host(node: objects.Node, around: Surroundings) -> Iterator[Problem]:
             yield _reported(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
 
 
-def _was_filled_by_task(node: objects.Node, around: Surroundings) -> bool:
+def _was_filled_by_task(node: objects.Node, around: AlertContext) -> bool:
     """The task's alert then says all. It is no cause of the host's, which would show its app to other tenants."""
     return any(
         task.node_id == node.meta.id
@@ -206,7 +206,7 @@ def _was_filled_by_task(node: objects.Node, around: Surroundings) -> bool:
     )
 
 
-def _of_cluster(cluster: objects.Cluster, around: Surroundings) -> Iterator[Problem]:
+def _of_cluster(cluster: objects.Cluster, around: AlertContext) -> Iterator[Problem]:
     missing = sorted(node_id for node_id, heard in around.voters.items() if not heard)
     count = len(around.voters)
     if missing and doctor.is_majority_at_risk(count, count - len(missing)):
@@ -228,13 +228,13 @@ def _of_cluster(cluster: objects.Cluster, around: Surroundings) -> Iterator[Prob
             yield Problem(problem.kind, cluster, problem.message, problem.advice)
 
 
-def _of_maintenance(run: Maintenance, around: Surroundings) -> Iterator[Problem]:
+def _of_maintenance(run: Maintenance, around: AlertContext) -> Iterator[Problem]:
     failed = [host.node_id for host in run.hosts if host.state == MaintenanceHost.STATE_FAILED]
     finding = stuck_maintenance(run, around.now_unix_ms)
     yield from _found(names.MAINTENANCE_STUCK, run, finding, causes=_host_causes(failed))
 
 
-def _of_volume(volume: objects.Volume, around: Surroundings) -> Iterator[Problem]:
+def _of_volume(volume: objects.Volume, around: AlertContext) -> Iterator[Problem]:
     if volume.removing:
         return
     home = around.name_of(volume.node_id)
@@ -253,7 +253,7 @@ def _of_volume(volume: objects.Volume, around: Surroundings) -> Iterator[Problem
             yield _reported(volume, symptom, home, excused=around.is_down(node_id))
 
 
-def _of_service(service: objects.Service, around: Surroundings) -> Iterator[Problem]:
+def _of_service(service: objects.Service, around: AlertContext) -> Iterator[Problem]:
     if service.removing:
         return
     health = ServiceHealth(service, around.store.table(objects.Task).by("service", service.meta.id), around.now_unix_ms)
@@ -284,7 +284,7 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
         yield Problem(names.IMAGE_OUTDATED, service, excused=True)
 
 
-def _of_tasks(health: ServiceHealth, around: Surroundings) -> Iterator[Problem]:
+def _of_tasks(health: ServiceHealth, around: AlertContext) -> Iterator[Problem]:
     service, own = health.service, health.service.meta.id
 
     def problem(name: str, trouble: Trouble, critical: bool = health.is_down, **more: Any) -> Problem:
@@ -318,7 +318,7 @@ def _last_hosts(health: ServiceHealth) -> set[str]:
     return set({task.slot: task.node_id for task in placed}.values())
 
 
-def _outside_causes(health: ServiceHealth, around: Surroundings) -> tuple[bool, list[Key]]:
+def _outside_causes(health: ServiceHealth, around: AlertContext) -> tuple[bool, list[Key]]:
     """The hosts and volumes of its missing tasks, and what it depends on if that is down. With whether one of these
     hosts is away on purpose."""
     store, service = around.store, health.service
@@ -360,7 +360,7 @@ def _is_starting(health: ServiceHealth) -> bool:
     return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
 
 
-def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], around: Surroundings) -> Iterator[Problem]:
+def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], around: AlertContext) -> Iterator[Problem]:
     service = health.service
     rules = {rule.name: rule for rule in service.spec.alerts.rules}
     for node_id, symptom in around.symptoms.get(service.meta.id, ()):

@@ -57,7 +57,7 @@ class Durations:
 
 
 @dataclass(frozen=True)
-class Look:
+class Observation:
     """`removed`: ids of subjects that are gone, whose alerts end at once."""
 
     problems: Mapping[Key, Problem]
@@ -81,7 +81,7 @@ class Look:
         return found
 
 
-def plan_alerts(draft: Draft, look: Look, logs: Mapping[str, Sequence[str]]) -> None:
+def plan_alerts(draft: Draft, look: Observation, logs: Mapping[str, Sequence[str]]) -> None:
     """No operations unless an alert changes. `logs`: last lines by task id, for the alerts that fire now."""
     now_unix_ms = draft.now_unix_ms
     before = {each.meta.id: each for each in draft.store.table(Alert)}
@@ -125,13 +125,13 @@ def plan_silenced(draft: Draft) -> None:
             draft.update(alert)
 
 
-def _in_turn(look: Look) -> list[Problem]:
+def _in_turn(look: Observation) -> list[Problem]:
     """Those that are there, the most important first."""
     present = (each for each in look.problems.values() if not each.excused)
     return sorted(present, key=lambda each: (look.cause_of(each) is not None, not each.critical, each.key))
 
 
-def _begin(current: dict[Key, Alert], look: Look, now_unix_ms: int, new_id: Callable[[], str]) -> None:
+def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_id: Callable[[], str]) -> None:
     counts = Counter(each.meta.tenant for each in current.values())
     of_tenants = counts.total() - counts[""]
     for problem in _in_turn(look):
@@ -148,7 +148,7 @@ def _begin(current: dict[Key, Alert], look: Look, now_unix_ms: int, new_id: Call
         current[problem.key] = alert
 
 
-def _fire(current: Mapping[Key, Alert], look: Look, logs: Mapping[str, Sequence[str]], now_unix_ms: int) -> None:
+def _fire(current: Mapping[Key, Alert], look: Observation, logs: Mapping[str, Sequence[str]], now_unix_ms: int) -> None:
     """A problem whose cause has not fired yet waits for it, so that the two are one message."""
     problems, fired = _in_turn(look), 0
     effects: dict[Key, set[str]] = {}
@@ -175,14 +175,14 @@ def _fire(current: Mapping[Key, Alert], look: Look, logs: Mapping[str, Sequence[
             alert.reason += f". Affected: {several(sorted(effects[problem.key]))}"
 
 
-def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], look: Look) -> bool:
+def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], look: Observation) -> bool:
     cause = look.cause_of(problem)
     if cause is None or current.get(cause.key, Alert()).state == Alert.STATE_FIRING:
         return False
     return look.lasted_s(problem.key) < problem.timing.fire_s + cause.timing.fire_s + GAP_S_MAX  # it may come and go
 
 
-def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: Look, now_unix_ms: int) -> None:
+def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: Observation, now_unix_ms: int) -> None:
     by_id = {**resolved, **{each.meta.id: each for each in current.values()}}
     for key, alert in current.items():
         if alert.state != Alert.STATE_FIRING or (problem := look.present(key)) is None:
@@ -199,7 +199,7 @@ def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: 
             alert.explained_by, alert.group = "", problem.group
 
 
-def _recovers(cause: Alert, problem: Problem, look: Look, now_unix_ms: int) -> bool:
+def _recovers(cause: Alert, problem: Problem, look: Observation, now_unix_ms: int) -> bool:
     """Whether the cause has only just ended, and its effect needs a while to follow."""
     if is_open(cause):
         return look.present(key_of(cause)) is None

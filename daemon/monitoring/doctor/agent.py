@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.monitoring.doctor.host_check import Examiner
-from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.host_check import HostCheck
+from daemon.monitoring.doctor.host_context import HostContext
 from daemon.monitoring.doctor.prober import Prober
 from daemon.node.errors import Kind, Refused
 from daemon.node.metrics import Registry
@@ -20,12 +20,12 @@ from proto.host_pb2 import ReadPolicyCountsReply
 AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some CPU
 
 
-class HostDoctor:
+class DoctorAgent:
     """Of a host in a cluster."""
 
     def __init__(
         self,
-        subject: Subject,
+        subject: HostContext,
         reports: Reports,
         metrics: Registry,
         may_go: Callable[[], Mapping[int, str]],
@@ -35,7 +35,7 @@ class HostDoctor:
         self._network = subject.network
         self._prober = Prober(subject.network, reports, metrics)
         self._view = subject.view
-        self._examiner = Examiner(subject.system, subject, self._prober.failing, may_go)
+        self._examiner = HostCheck(subject.system, subject, self._prober.failing, may_go)
         self._room = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:

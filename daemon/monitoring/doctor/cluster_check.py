@@ -10,7 +10,7 @@ import grpc
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.monitoring.doctor.findings.addresses import address_findings
 from daemon.monitoring.doctor.findings.builders import note
 from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, in_order
@@ -43,10 +43,10 @@ HOST_S_MAX = 5.0
 KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
 
 
-class Consultation:
+class ClusterCheck:
     """On any voter, with or without a majority."""
 
-    def __init__(self, context: VoterContext, own: HostDoctor) -> None:
+    def __init__(self, context: VoterContext, own: DoctorAgent) -> None:
         self._context = context
         self._own = own
 

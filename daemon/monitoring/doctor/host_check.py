@@ -10,7 +10,7 @@ import trio
 from daemon.leader.leadership import Leadership
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
 from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings
-from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.host_context import HostContext
 from daemon.node.host.description import fairway_version
 from daemon.node.host.listeners import THE_KERNEL
 from daemon.node.host.state_advice import consensus_problem, state_advice
@@ -26,13 +26,13 @@ ROUND_TRIPS = 3
 MEASURING_S_MAX = 1.0
 
 
-class Examiner:
+class HostCheck:
     """`subject` is None on a host that belongs to no cluster: then only the machine is looked at."""
 
     def __init__(
         self,
         system: System,
-        subject: Subject | None,
+        subject: HostContext | None,
         failing: Callable[[], list[NodeCondition]],
         may_go: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
@@ -89,7 +89,7 @@ class Examiner:
             found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._subject)}
         return HostFacts(**found)
 
-    async def _facts_of_member(self, subject: Subject) -> dict[str, Any]:
+    async def _facts_of_member(self, subject: HostContext) -> dict[str, Any]:
         network, now_s = subject.network, clock.unix_s()
         upstreams = network.upstream_servers()
         found: dict[str, Any] = {
@@ -126,7 +126,7 @@ class Examiner:
         found["names_answered"] = await network.names_answer()
 
 
-def _site_findings(subject: Subject | None) -> Iterator[Finding]:
+def _site_findings(subject: HostContext | None) -> Iterator[Finding]:
     if subject is None or subject.tunnel is None or subject.config is None:
         return
     config, paths = subject.config, subject.tunnel.paths
@@ -140,7 +140,7 @@ def _site_findings(subject: Subject | None) -> Iterator[Finding]:
         yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, subject.connected(), listening))
 
 
-def standing_facts(subject: Subject) -> dict[str, Any]:
+def standing_facts(subject: HostContext) -> dict[str, Any]:
     """Those fields of HostFacts that need no look at the machine, and that alerts are made of."""
     return {
         "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
@@ -149,7 +149,7 @@ def standing_facts(subject: Subject) -> dict[str, Any]:
     }
 
 
-def _consensus_facts(subject: Subject) -> dict[str, Any]:
+def _consensus_facts(subject: HostContext) -> dict[str, Any]:
     if subject.member is None:
         return {}
     status = subject.member.status()
@@ -167,7 +167,7 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
     return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
 
 
-async def _voter_round_trips_ms(subject: Subject) -> dict[str, int]:
+async def _voter_round_trips_ms(subject: HostContext) -> dict[str, int]:
     """From a voter to the others: the shortest of a few, so that a busy moment does not count."""
     desired = subject.network.desired
     found: dict[str, int] = {}

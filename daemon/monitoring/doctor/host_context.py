@@ -21,7 +21,7 @@ from runtime.runtime import Runtime
 
 
 @dataclass(frozen=True)
-class Subject:
+class HostContext:
     """One host; `member`, `leadership` and `backups` are None where it has no part in consensus."""
 
     identity: Identity

@@ -7,7 +7,7 @@ import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.host_context import HostContext
 from daemon.node.host.description import fairway_version
 from daemon.node.host.system import Usage
 from daemon.node.identity.certificates import validity_unix_ms
@@ -37,7 +37,7 @@ _OF_NETWORK = {
 class HostMetrics:
     """A collector for a `Registry`."""
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, subject: HostContext) -> None:
         self._subject = subject
         self._started_s = clock.monotonic_s()
 

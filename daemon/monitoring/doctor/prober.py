@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 UNDERLAY, OVERLAY, LARGE = UNDERLAY_PATH, "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
-CALM_PERIODS = 2
+STEADY_PERIODS = 2
 REPEAT_CONDITIONS_SECONDS = 300.0  # the leader leaves out paths to hosts that are down: it hears of them again
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
@@ -69,7 +69,7 @@ class Prober:
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
             calm = small and not any(state.suspicious for state in self._states.values())
-            await beat.sleep(self._period_s * (CALM_PERIODS if calm else 1))
+            await beat.sleep(self._period_s * (STEADY_PERIODS if calm else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
         """What fails now, in words."""
@@ -81,7 +81,7 @@ class Prober:
         for (node_id, path), state in sorted(self._states.items()):
             kind = path if state.failing else LOSSES.get(path, "") if state.lossy else ""
             if kind and node_id in hosts and not self._explained(node_id, path):
-                words = self._words(hosts[node_id], kind)
+                words = self._message(hosts[node_id], kind)
                 found.append(objects.NodeCondition(kind=kind, node_id=node_id, message=words))
         return found
 
@@ -91,7 +91,7 @@ class Prober:
         simpler = (self._states.get((node_id, each)) for each in order[: order.index(path)])
         return any(state is not None and (state.failing or state.lossy) for state in simpler)
 
-    def _words(self, host: Host, kind: str) -> str:
+    def _message(self, host: Host, kind: str) -> str:
         address = host.address if kind in (UNDERLAY, LOSSES[UNDERLAY]) else host.tunnel_address
         if host.far and address == host.address:
             address += f" in the tunnel between sites (UDP port {SITE_PORT})"

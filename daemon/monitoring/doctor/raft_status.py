@@ -21,7 +21,7 @@ from raft.member import Member
 
 ASK_TIMEOUT_S = 1.0
 CONNECTED_S_MAX = 5.0  # the leader dials a voter that has restarted once a second
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 
 async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -> str:
@@ -53,7 +53,7 @@ async def wait_connected(member: Member, node_id: str) -> None:
             meant = [peer for peer in status.peers if peer.node_id in status.voters and node_id in ("", peer.node_id)]
             if not meant or any(peer.connected for peer in meant):
                 return
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
 
 def own_part(member: Member) -> host.RaftMember:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import cast
 
-from daemon.state.claims import failover_words
-from daemon.state.history import change_word, kind_word_of, name_of
+from daemon.state.claims import format_failover
+from daemon.state.history import format_change, kind_word_of, name_of
 from daemon.state.services import follows_hosts, is_job
 from daemon.state.tasks import ending
 from daemon.state.tenants import app_of
@@ -38,12 +38,12 @@ def events_of(batch: ChangeBatch) -> list[objects.Event]:
     """Events in the order of the changes; what nobody needs to read about gives none."""
     found = []
     for change in batch.changes:
-        for action, message, warning in _words(change):
+        for action, message, warning in _message(change):
             found.append(_event(batch.revision, change, action, message, warning))
     return found
 
 
-def _words(change: Change) -> list[Words]:
+def _message(change: Change) -> list[Words]:
     before, after = change.before, change.after
     match change.table:
         case "tasks":
@@ -81,8 +81,8 @@ def _words(change: Change) -> list[Words]:
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]
     kind = kind_of_table(change.table)
-    action = change_word(change)
-    return [(action, "", False)] if kind is not None and action in kind.told else []
+    action = format_change(change)
+    return [(action, "", False)] if kind is not None and action in kind.events else []
 
 
 def _rotation(before: Rotation, after: Rotation) -> list[Words]:
@@ -120,7 +120,7 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words
 def _volume(before: objects.Volume, after: objects.Volume) -> list[Words]:
     words: list[Words] = []
     if after.failover != before.failover:
-        words.append(("failed-over", failover_words(after.failover), True))
+        words.append(("failed-over", format_failover(after.failover), True))
     elif before.HasField("move") and after.node_id == before.move.node_id:
         words.append(("moved", "", False))
     elif after.failure.message not in ("", before.failure.message):

@@ -32,7 +32,7 @@ SENDS_MAX = 32  # to one keeper in one round; enough for all 30 days
 SLOT_METRICS = ("cpu", "memory")  # in a summary
 
 
-class HistoryRecorder:
+class HistoryAgent:
     def __init__(self, archive: Archive, node_id: str, view: HostView, traffic: Traffic, peers: Peers) -> None:
         self._archive, self._node_id, self._view, self._traffic, self._peers = archive, node_id, view, traffic, peers
         self._ticks, self._routes = Ticks(), RouteRates()
@@ -78,10 +78,10 @@ class HistoryRecorder:
                     break
             self._kept_until = kept_until
 
-    async def _send(self, keeper: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
+    async def _send(self, host_volumes: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Until the keeper is up to date; returns where its summary ends."""
         first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
-        kept_until = self._kept_until.get(keeper.meta.id, -1)
+        kept_until = self._kept_until.get(host_volumes.meta.id, -1)
         for _ in range(SENDS_MAX):
             request = history.KeepSummaryRequest(follows_tick=kept_until)
             if kept_until >= 0:
@@ -92,7 +92,7 @@ class HistoryRecorder:
                     extracts[span] = await self._archive.with_own(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
             # Only now: a channel may be closed during any wait.
-            stub = self._peers.host(keeper.meta.id, keeper.address, keeper.api_port)
+            stub = self._peers.host(host_volumes.meta.id, host_volumes.address, host_volumes.api_port)
             reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
             kept_until = reply.until_tick
         return kept_until

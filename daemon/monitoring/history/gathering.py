@@ -89,7 +89,11 @@ class _Gathering:
 
     def holders(self) -> set[str]:
         """The hosts that have something for this question, or may have."""
-        return self._gave | self.silent.keys() | {keeper for each in self._keepers.values() for _, keeper in each}
+        return (
+            self._gave
+            | self.silent.keys()
+            | {host_volumes for each in self._keepers.values() for _, host_volumes in each}
+        )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
         async def one(node_id: str) -> None:
@@ -109,8 +113,8 @@ class _Gathering:
         async def one(node_id: str) -> None:
             request = history.ReadHostHistoryRequest(summary_of=node_id)
             request.MergeFrom(self._request)
-            for until_tick, keeper in sorted(self._keepers[node_id], reverse=True):
-                if not await self._fetch(keeper, node_id, request):
+            for until_tick, host_volumes in sorted(self._keepers[node_id], reverse=True):
+                if not await self._fetch(host_volumes, node_id, request):
                     if node_id in self.silent:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
                     return

@@ -10,7 +10,7 @@ import grpc
 import trio
 from cryptography import x509
 
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import rights_of
 from daemon.agent.session.connection import Leader
 from daemon.leader.context import VoterContext, require_voter
@@ -68,7 +68,7 @@ class Scrapers:
     def __init__(
         self,
         identity: Identity,
-        revocations: RevocationMemory,
+        revocations: RevocationCache,
         store: Store | None,
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],

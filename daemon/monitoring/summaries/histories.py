@@ -15,7 +15,7 @@ from daemon.access.history import may_see_event
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.filter import EventFilter, Place
 from daemon.monitoring.summaries.queries import has_words, limit_of, words_of
-from daemon.monitoring.summaries.yielding import InTurns
+from daemon.monitoring.summaries.yielding import Yielder
 from daemon.node.errors import Refused
 from daemon.state import lookup
 from proto import objects_pb2 as objects
@@ -25,7 +25,7 @@ from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
 from spec.audit import record_line
 
-LOOKED_AT_MAX = 20_000  # for one page, which is short then
+EXAMINED_MAX = 20_000  # for one page, which is short then
 _NUMBER_MAX = (1 << 60) - 1  # keys count down from it
 _KEY = re.compile(r"([0-9a-f]{15}) (\S+)")
 _EVENT_KEY = re.compile(r"([0-9a-f]{15}) ([0-9a-f]{15})")
@@ -47,9 +47,9 @@ async def newest_events(
     """Up to `count` that the caller may see, and where to go on; None at the end."""
     found: list[tuple[Place, objects.Event]] = []
     wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
-    while looked_at < max(LOOKED_AT_MAX, 2 * count):
+    while looked_at < max(EXAMINED_MAX, 2 * count):
         events, start = await archive.read(wanted, start, step, newest_first=True)
-        found += [each async for each in InTurns(events) if may_see_event(store, access, each[1])]
+        found += [each async for each in Yielder(events) if may_see_event(store, access, each[1])]
         if len(found) > count:
             return found[:count], found[count - 1][0]
         if start is None:
@@ -99,8 +99,8 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
     page, words, looked_at, last_key = SummaryPage(), words_of(query), 0, ""
-    async for key, identifier in InTurns(_records_after(index, query.after)):
-        if len(page.rows) == limit_of(query) or looked_at == LOOKED_AT_MAX:
+    async for key, identifier in Yielder(_records_after(index, query.after)):
+        if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
             page.next = last_key
             break
         looked_at, last_key = looked_at + 1, key

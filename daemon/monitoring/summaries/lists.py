@@ -10,7 +10,7 @@ from typing import Any
 from daemon.monitoring.summaries.problems import last_run, node_problem, service_problem, volume_problem
 from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
 from daemon.monitoring.summaries.tallies import Tallies, task_problem
-from daemon.monitoring.summaries.yielding import InTurns
+from daemon.monitoring.summaries.yielding import Yielder
 from daemon.network.ingress.listing import list_routes
 from daemon.network.ingress.route_names import RouteNames
 from daemon.state import lookup
@@ -57,7 +57,7 @@ class Lists:
             total = len(matches)
         page, limit, after = SummaryPage(total=total), limit_of(query), query.after
         first = heapq.nsmallest(limit + 1, (each for each in matches if each[0] > after), key=lambda each: each[0])
-        async for key, make_row in InTurns(first[:limit]):
+        async for key, make_row in Yielder(first[:limit]):
             page.rows.append(make_row())
             page.rows[-1].key = key
         page.next = page.rows[-1].key if len(first) > limit else ""
@@ -80,7 +80,7 @@ class Lists:
     async def _nodes(self, query: Query) -> list[Match]:
         found: list[Match] = []
         words, node_id = words_of(query), self._node_id(query)
-        async for node in InTurns(self._named(objects.Node, query)):
+        async for node in Yielder(self._named(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and node_problem(node) is None):
                 continue
@@ -92,14 +92,14 @@ class Lists:
         words = words_of(query)
         return [
             (_key(app), partial(self._app_row, app))
-            async for app in InTurns(self._named(objects.App, query))
+            async for app in Yielder(self._named(objects.App, query))
             if has_words(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
         ]
 
     async def _services(self, query: Query) -> list[Match]:
         found: list[Match] = []
         words = words_of(query)
-        async for service in InTurns(self._named(objects.Service, query)):
+        async for service in Yielder(self._named(objects.Service, query)):
             meta = service.meta
             if query.service not in ("", meta.name) or (query.problems and self._problem(service) is None):
                 continue
@@ -113,7 +113,7 @@ class Lists:
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
         words, node_id = words_of(query), self._node_id(query)
-        async for volume in InTurns(self._named(objects.Volume, query)):
+        async for volume in Yielder(self._named(objects.Volume, query)):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and volume_problem(volume) is None):
                 continue
@@ -124,7 +124,7 @@ class Lists:
     async def _routes(self, query: Query) -> list[Match]:
         found: list[Match] = []
         words = words_of(query)
-        async for view in InTurns(list_routes(self.store, RouteNames(self.store))):
+        async for view in Yielder(list_routes(self.store, RouteNames(self.store))):
             row = _route_row(view)
             if query.app not in ("", row.app) or query.service not in ("", row.route.service):
                 continue
@@ -142,7 +142,7 @@ class Lists:
         )
         matches: list[Match] = []
         total, words, after = 0, words_of(query), query.after
-        async for prefix, service in InTurns(services):
+        async for prefix, service in Yielder(services):
             tally = self.tallies.of(service)
             if query.problems and not tally.troubled_count:
                 continue
@@ -151,7 +151,7 @@ class Lists:
                 total += tally.task_count - (0 if query.ended else tally.history_count)
                 continue
             tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
-            async for task in InTurns(tasks):
+            async for task in Yielder(tasks):
                 if self._is_wanted(task, query, words):
                     total += 1
                     if on_page and (key := _task_key(prefix, task)) > after:

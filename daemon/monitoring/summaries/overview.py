@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.monitoring.summaries.lists import Lists
 from daemon.monitoring.summaries.problems import node_problem, service_problem, volume_problem
-from daemon.monitoring.summaries.yielding import InTurns
+from daemon.monitoring.summaries.yielding import Yielder
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import Overview, Problem
@@ -19,18 +19,18 @@ async def overview_of(lists: Lists) -> Overview:
     counts = overview.counts
     overview.cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")
     of_nodes, others = [], []
-    async for node in InTurns(store.table(objects.Node)):
+    async for node in Yielder(store.table(objects.Node)):
         counts.nodes += 1
         counts.nodes_ready += node.state == objects.NODE_STATE_READY
         of_nodes.append(node_problem(node))
         if node.meta.id == lists.leader_id:
             overview.leader = node.meta.name
-    async for service in InTurns(lists.services.values()):
+    async for service in Yielder(lists.services.values()):
         tally = lists.tallies.of(service)
         counts.tasks_wanted += tally.wanted
         counts.tasks_ready += 0 if is_job(service.spec) else tally.ready
         others.append(service_problem(service, tally))
-    async for volume in InTurns(store.table(objects.Volume)):
+    async for volume in Yielder(store.table(objects.Volume)):
         counts.volumes += 1
         others.append(volume_problem(volume))
     counts.apps, counts.services = len(store.table(objects.App)), len(lists.services)

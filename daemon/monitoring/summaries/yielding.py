@@ -12,13 +12,13 @@ T = TypeVar("T")
 ITEMS_PER_TURN = 100
 
 
-class InTurns(Generic[T]):
+class Yielder(Generic[T]):
     """For `async for`. Unlike an async generator, it needs no closing when the loop ends early."""
 
     def __init__(self, items: Iterable[T]) -> None:
         self._items = enumerate(items, 1)
 
-    def __aiter__(self) -> InTurns[T]:
+    def __aiter__(self) -> Yielder[T]:
         return self
 
     async def __anext__(self) -> T:

@@ -19,7 +19,7 @@ from proto.process.signals import Signal
 from proto.webhooks_pb2 import Notice, Webhook
 from spec.webhooks import gets_alerts
 
-LOOK_S = 600.0
+POLL_INTERVAL_S = 600.0
 GATHER_S = 2.0  # from a change to its message
 PACE_S = 1.0  # between messages; Slack and Telegram take no more in the long run
 RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0, 60.0)  # and the last one from then on
@@ -36,7 +36,13 @@ class AlertSender:
 
     def loops(self) -> list[Loop]:
         return [
-            Loop("alert notices", LOOK_S, self._record, changes_to("alerts", "webhooks", "notices"), share_max=0.2),
+            Loop(
+                "alert notices",
+                POLL_INTERVAL_S,
+                self._record,
+                changes_to("alerts", "webhooks", "notices"),
+                share_max=0.2,
+            ),
             webhook_loop("alert webhooks", self._context.store, gets_alerts, self._serve),
         ]
 

@@ -35,7 +35,7 @@ from spec.webhook_bodies import headers_in
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 60.0
+POLL_INTERVAL_S = 60.0
 SAID_CHARACTERS_MAX = 200
 _KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or template
 
@@ -131,7 +131,7 @@ def webhook_loop(
     wakes = changes_to("webhooks")
     return Loop(
         name,
-        LOOK_S,
+        POLL_INTERVAL_S,
         lambda: for_each(store, Webhook, lambda each: serve(each.meta.id), wakes=wakes, chosen=chosen),
         wakes,
     )

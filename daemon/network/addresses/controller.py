@@ -32,24 +32,24 @@ logger = logging.getLogger(__name__)
 HOOK_S_MAX, NOTE_S_MAX = 60.0, 15.0
 PAUSE_S = 1.0  # between the rounds of a name: what changes meanwhile goes into one update
 HEARD_S_MAX = 10.0
-LOOK_S_MAX = 60.0
+POLL_INTERVAL_S_MAX = 60.0
 
 RunHook = Callable[[str, Sequence[str], Mapping[str, str], float], Awaitable[str]]
 HeardAt = Callable[[str], float | None]  # by a region's id: when it last answered this leader
 
 
-class AddressKeeper:
+class AddressController:
     def __init__(self, voter: VoterContext, run_hook: RunHook, heard_s: HeardAt) -> None:
         self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
 
     def loop(self) -> Loop:
-        return Loop("cluster addresses", LOOK_S_MAX, self._work, wakes=changes_to("addresses"))
+        return Loop("cluster addresses", POLL_INTERVAL_S_MAX, self._work, wakes=changes_to("addresses"))
 
     async def _work(self) -> None:
-        running: list[_Kept] = []
+        running: list[_AddressWorker] = []
 
         async def run(address: ClusterAddress) -> None:
-            running.append(one := _Kept(self._voter, address, self._run_hook, self._heard_s))
+            running.append(one := _AddressWorker(self._voter, address, self._run_hook, self._heard_s))
             try:
                 await one.run()
             finally:
@@ -67,7 +67,7 @@ def _matters(batch: ChangeBatch) -> bool:
     return batch.resync or any(each.table in tables or each.id.startswith(FLOATING_PREFIX) for each in batch.changes)
 
 
-class _Kept:
+class _AddressWorker:
     """One address, for one time in office."""
 
     def __init__(self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, heard_s: HeardAt) -> None:
@@ -87,7 +87,7 @@ class _Kept:
                 self.changed = trio.Event()
                 wake_at_s = await self._round()
                 await trio.sleep(PAUSE_S if self._address.dns_name else PAUSE_S_MIN)
-                with trio.move_on_at(min(wake_at_s, trio.current_time() + LOOK_S_MAX)):
+                with trio.move_on_at(min(wake_at_s, trio.current_time() + POLL_INTERVAL_S_MAX)):
                     await self.changed.wait()
 
     async def _round(self) -> float:

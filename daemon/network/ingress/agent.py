@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.agent.disconnected.secret_cache import SecretCache
 from daemon.agent.network.agent import INTERVAL_S_MIN, LEADER_WAIT_S_MAX
 from daemon.agent.reports import Reports
 from daemon.agent.task_failure import TaskFailure
 from daemon.network.ingress.plan import ProxyView
-from daemon.network.ingress.secret_cache import HeldSecrets, Source
+from daemon.network.ingress.secret_cache import ProxySecretCache, Source
 from daemon.network.ingress.traffic import Traffic
 from daemon.node.host.conditions import PROXY
 from daemon.node.host.view import HostView
@@ -35,7 +35,7 @@ from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 1.0  # while a service uses the proxy
+POLL_INTERVAL_S = 1.0  # while a service uses the proxy
 FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
 ROUTES_WAIT_S_MAX, CROSSINGS_WAIT_S_MAX = 60.0, 5.0
 
@@ -49,12 +49,12 @@ class ProxyAgent:
         reports: Reports,
         sources: Callable[[], Sequence[Source]],
         open_proxy: Callable[[ProxySettings], Proxy],
-        copies: SealedCopies | None = None,
+        copies: SecretCache | None = None,
     ) -> None:
         self.error = ""
         self.traffic = Traffic(settings, reports)
         self._settings, self._view, self._reports = settings, view, reports
-        self._secrets = HeldSecrets(settings, sources, copies)
+        self._secrets = ProxySecretCache(settings, sources, copies)
         self._desired = ProxyView(view, node_id, self._secrets.get)
         self._open_proxy = open_proxy
         self._proxy: Proxy | None = None
@@ -89,7 +89,7 @@ class ProxyAgent:
                 used = await self._pass()
                 await trio.sleep(INTERVAL_S_MIN)
                 wait_s = (
-                    min(LOOK_INTERVAL_S, self._fetch_backoff.delay) if self._secrets.outdated() else LOOK_INTERVAL_S
+                    min(POLL_INTERVAL_S, self._fetch_backoff.delay) if self._secrets.outdated() else POLL_INTERVAL_S
                 )
                 with trio.move_on_after(wait_s if used else math.inf):
                     await self._wake.wait()
@@ -141,7 +141,7 @@ class ProxyAgent:
             while (
                 not (self._view.complete or self._view.corrects_endpoints) and [each.runs() for each in envoys] == ran
             ):
-                with trio.move_on_after(LOOK_INTERVAL_S):
+                with trio.move_on_after(POLL_INTERVAL_S):
                     await self._wake.wait()
                 self._wake = trio.Event()
 
@@ -160,7 +160,7 @@ class ProxyAgent:
             died = self._proxy is not None and self._proxy.is_missing()
             if desired != self._applied or desired is None or died or self.error or retry or self._secrets.outdated():
                 await self._apply(desired, retry and bool(self._planner.faults))
-            if self._secrets.outdated() and self._fetch_backoff.delay > LOOK_INTERVAL_S:
+            if self._secrets.outdated() and self._fetch_backoff.delay > POLL_INTERVAL_S:
                 error = "no voter has sent the keys and files that the proxy needs"
         except (NetworkError, StorageFailure, OSError) as failure:
             error = str(failure)

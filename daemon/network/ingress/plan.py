@@ -7,7 +7,7 @@ from collections.abc import Callable
 from daemon.agent.network.http_services import HttpServices
 from daemon.agent.network.region_calls import RegionCalls
 from daemon.network.ingress.certificates.issuing import challenge_certificate
-from daemon.node.host.reachability import Reach
+from daemon.node.host.reachability import Reachability
 from daemon.node.host.view import HostView
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.routes import serves_ingress
@@ -28,7 +28,7 @@ class ProxyView:
 
     def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
         self._view, self._node_id, self._secret = view, node_id, secret
-        self._http, self._calls, self._verdicts = HttpServices(), RegionCalls(node_id, PLANNER), Reach(PLANNER)
+        self._http, self._calls, self._verdicts = HttpServices(), RegionCalls(node_id, PLANNER), Reachability(PLANNER)
         self._of_calls, self._of_proofs = RoundFaultBoundary(PLANNER), RoundFaultBoundary(PLANNER)
         self._proofs: dict[tuple[str, str], bytes] = {}
         self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes

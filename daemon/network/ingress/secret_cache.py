@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import grpc
 import trio
 
-from daemon.agent.disconnected.secret_cache import SealedCopies
+from daemon.agent.disconnected.secret_cache import SecretCache
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import load_certificate
 from net.proxy.model import ProxySettings, SecretName
@@ -27,11 +27,11 @@ _COPY = "held"
 Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
 
 
-class HeldSecrets:
+class ProxySecretCache:
     """A plan says what it needs by asking for it."""
 
     def __init__(
-        self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SealedCopies | None = None
+        self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SecretCache | None = None
     ) -> None:
         self.outlast_reboot = False  # by a copy on disk
         self._copies = copies

@@ -38,14 +38,14 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
     if source == target and source.kind == TASK and request.source == request.target and "." not in request.source:
         target = replace(target, address="another task of it")
     connection = Connection(source, target, protocol, request.port, request.ipv6)
-    found = judge(store, _by_published_port(connection, request.published))
+    found = evaluate(store, _by_published_port(connection, request.published))
     reply = control.TestPolicyReply(allowed=found.allowed, rule=found.rule)
     for step in found.steps:
         reply.steps.add(what=step.direction, allowed=step.allowed, rule=step.rule, would=step.would)
     return reply
 
 
-def judge(store: Store, connection: Connection) -> Verdict:
+def evaluate(store: Store, connection: Connection) -> Verdict:
     """By all policies, networks and trusted ranges, without naming what `store` hides."""
     networks = {key: network_value(network) for key, network in networks_of(store).items()}
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]

@@ -57,7 +57,7 @@ class _Peer:
     own: tuple[int, RegionReport] | None = None  # with the revision that it was made at
 
 
-class Exchange:
+class RegionController:
     """`fillers` add to this region's report what is not in the store."""
 
     def __init__(self, voter: VoterContext, links: Links) -> None:

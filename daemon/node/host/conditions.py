@@ -43,7 +43,7 @@ MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # of a minute, all work at onc
 CPU_STALLED, CPU_STALLED_ENDS = 0.90, 0.75  # of five minutes, some work
 DISK_FRACTION, DISK_FRACTION_ENDS = 0.04, 0.07  # free; inodes likewise
 PIDS_FRACTION, PIDS_FRACTION_ENDS = 0.90, 0.80  # used
-CALM_FRACTION = 0.25  # of memory, disks and processes is free
+STEADY_FRACTION = 0.25  # of memory, disks and processes is free
 CONTAINERD_SILENT_S = 10.0  # it is started anew in less
 CLOCK_SKEW_MS, CLOCK_SKEW_ENDS_MS = 5_000, 3_000
 
@@ -104,14 +104,14 @@ def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCond
     return [NodeCondition(kind=kind, message=message) for kind, message in found.items()]
 
 
-def is_calm(readings: Readings) -> bool:
+def is_clean(readings: Readings) -> bool:
     """Whether every reading is far from its mark, so that the next look can wait."""
     systems = readings.file_systems
     return (
         not conditions_of(readings, ())
         and not readings.containerd_error
-        and min((min(each.free, each.inodes_free) for each in systems), default=1.0) > CALM_FRACTION
-        and min(readings.memory_available, 1 - readings.pids_used) > CALM_FRACTION
+        and min((min(each.free, each.inodes_free) for each in systems), default=1.0) > STEADY_FRACTION
+        and min(readings.memory_available, 1 - readings.pids_used) > STEADY_FRACTION
         and readings.memory_stalled < MEMORY_STALLED_ENDS
     )
 

@@ -31,7 +31,7 @@ _ETC = Path("/etc")
 
 
 @dataclass(frozen=True)
-class Neighbours:
+class OtherPrograms:
     """In words, each of them."""
 
     ports_taken: tuple[str, ...] = ()  # that fairwayd would need, on a host without a cluster
@@ -45,7 +45,7 @@ class Neighbours:
     metrics_port_taken: tuple[str, ...] = ()
 
 
-def look(config: Config, pools: Collection[str]) -> Neighbours:
+def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms:
     """`pools`: the cluster's; empty on a host without one. Blocking. What cannot be read is left out."""
     try:
         networks = host_networks(config.network.interface_prefix)
@@ -60,7 +60,7 @@ def look(config: Config, pools: Collection[str]) -> Neighbours:
         of_metrics = ()
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
-    return Neighbours(
+    return OtherPrograms(
         taken,
         tuple(f"{network_text(network)} in {pool}" for network, pool in cut_off(known, networks)),
         tuple(f"{network_text(network)} around {pool}" for network, pool in partly_hidden(known, networks)),

@@ -9,7 +9,7 @@ from net.model import NetworkInfo
 from proto.objects_pb2 import Frontend
 
 
-class Reach:
+class Reachability:
     def __init__(self, planner: str) -> None:
         self.values = SafeValues(planner)
         self.policies = Policies(())

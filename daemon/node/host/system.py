@@ -22,7 +22,7 @@ from daemon.node.host.counters import HostCounters, read_host
 from daemon.node.host.description import describe_host
 from daemon.node.host.facts import Disk
 from daemon.node.host.listeners import HostListeners
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.process.systemd import host_shuts_down
 from net import features as network_features
 from net.neighbours.filters import other_filters
@@ -63,7 +63,7 @@ class Survey:
     address_missing: bool = False
     filters: list[str] = field(default_factory=list)
     filters_in_the_way: list[str] = field(default_factory=list)
-    neighbours: Neighbours = field(default_factory=Neighbours)
+    neighbours: OtherPrograms = field(default_factory=OtherPrograms)
     forwarding: bool = True
     clock_unsynchronised: bool = False
     restic_missing: bool = False
@@ -161,7 +161,7 @@ class System:
             address_missing=bool(address) and not interface_of(address)[0],
             filters=other_filters(),
             filters_in_the_way=in_the_way(self._prefix),
-            neighbours=neighbours.look(self._config, pools),
+            neighbours=neighbours.find_other_programs(self._config, pools),
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
             restic_missing=shutil.which("restic") is None,

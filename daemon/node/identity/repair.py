@@ -25,7 +25,7 @@ from proto.process import damaged, durable
 logger = logging.getLogger(__name__)
 
 
-def load_mended(folder: Path) -> Identity | None:
+def load_repaired(folder: Path) -> Identity | None:
     """As `Identity.load`, and sees to it that there is a spare. Raises IdentityBroken."""
     copies = spare.read(folder)
     differing = [name for name, content in copies.items() if _content(folder / name) != content]

@@ -45,7 +45,7 @@ HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 # gRPC refuses further messages and the status while a cancelled write is under way, and the caller would wait for ever.
 WRITE_GRACE_S = 1.0
 STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
-STEP_DOWN_LOOK_S = 0.05
+STEP_DOWN_POLL_S = 0.05
 
 Context = Any  # grpc.aio.ServicerContext, whose type parameters nothing here depends on
 Receive = Callable[[], Awaitable[Any]]
@@ -211,4 +211,4 @@ async def _run(
             until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
             if trio.current_time() >= until_s or (began and not repeatable):
                 raise
-        await trio.sleep(STEP_DOWN_LOOK_S)
+        await trio.sleep(STEP_DOWN_POLL_S)

@@ -23,7 +23,7 @@ from runtime.inside.file_owner import creating_as
 from runtime.runtime import Runtime
 
 
-class HostFaults:
+class ChaosAgent:
     def __init__(self, runtime: Runtime, disk_percent_max: int) -> None:
         self._runtime = runtime
         self._disk_percent_max = disk_percent_max

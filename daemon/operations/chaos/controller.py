@@ -19,7 +19,7 @@ from proto import objects_pb2 as objects
 from proto.chaos_pb2 import ChaosReport, HoldFaultRequest, RunChaosRequest, TaskFault
 from proto.hands_pb2 import SignalTasksRequest
 
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 BEGIN_S_MAX = 30.0
 _CALL_FAILURES = {
     grpc.StatusCode.UNAVAILABLE: "the host no longer answers",
@@ -70,7 +70,7 @@ class _Experiment:
             for task in tasks:
                 nursery.start_soon(self._hit, task)
             while self._holding and not report.outcome:
-                await self._look()
+                await self._poll()
             nursery.cancel_scope.cancel()
         if not report.tasks:
             raise Refused(self._failure or report.message, Kind.NOT_POSSIBLE)
@@ -82,13 +82,13 @@ class _Experiment:
                 report.outcome = ChaosReport.OUTCOME_NOT_RECOVERED
                 report.message = f"fewer tasks are ready than before; see `fairway ps {report.service}`"
             else:
-                await self._look()
+                await self._poll()
         return report
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         report = self._report
         await self._send(report)
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_INTERVAL_S)
         self._count()
         if why := self._failure or self._abort_reason():
             report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, why
@@ -123,12 +123,12 @@ class _Experiment:
         try:
             if fault.kind == TaskFault.KIND_KILL:
                 kill = SignalTasksRequest(task_id=task_id, signal="KILL")
-                await begun(await context.pass_on(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
+                await begun(await context.forward_to(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
                 await trio.sleep(duration_s)
             else:
                 isolated = isolated_tenant(context.store, task.meta.tenant) is not None
                 hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
-                await context.pass_on(task.node_id, "HoldFault", hold, begun, timeout=BEGIN_S_MAX + duration_s)
+                await context.forward_to(task.node_id, "HoldFault", hold, begun, timeout=BEGIN_S_MAX + duration_s)
                 self._silenced.discard(task_id)
         except Refused as error:
             self._failure = f"{task.meta.name} on {node}: {error}"

@@ -25,7 +25,7 @@ from spec.encodings import NotText, read_text
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 1.0  # at the token file; also the first pause
+POLL_INTERVAL_S = 1.0  # at the token file; also the first pause
 SEARCH_PAUSE_S_MAX = 10.0
 REFUSED_PAUSE_S_MAX = 30.0  # well within the join port's limit of wrong tokens
 PROBLEMS_SHOWN_MAX = 3
@@ -49,14 +49,14 @@ class AutoJoin:
     ) -> None:
         """Until cancelled. `wait_outside` returns when the host is in no cluster, with what keeps it from
         joining, if anything. `join` raises Refused."""
-        backoff = Backoff(LOOK_S, SEARCH_PAUSE_S_MAX)
+        backoff = Backoff(POLL_INTERVAL_S, SEARCH_PAUSE_S_MAX)
         while True:
             obstacle = await wait_outside()
             token, problem = ("", obstacle) if obstacle else await trio.to_thread.run_sync(self._token)
             if not token:
                 self._report(problem)
                 backoff.reset()
-                await beat.sleep(LOOK_S)
+                await beat.sleep(POLL_INTERVAL_S)
                 continue
             try:
                 await self._attempt(token, join)
@@ -80,7 +80,7 @@ class AutoJoin:
 
     async def _wait_for_other_token(self, token: str) -> None:
         while (await trio.to_thread.run_sync(self._token))[0] == token:
-            await beat.sleep(LOOK_S)
+            await beat.sleep(POLL_INTERVAL_S)
 
     def _token(self) -> tuple[str, str]:
         """The token to try; or none, and why."""
@@ -132,4 +132,4 @@ async def announce(discovery: Discovery, node_id: str, own_address: Callable[[],
         address = own_address()
         async with discovery.announced(node_id, address, port):
             while own_address() == address:
-                await beat.sleep(beat.CALM_S)
+                await beat.sleep(beat.IDLE_INTERVAL_S)

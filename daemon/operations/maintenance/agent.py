@@ -27,8 +27,8 @@ from spec.words import names_text
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 30.0  # whether packages have changed
-REBOOT_LOOK_S = 600.0  # programs are restarted without that
+POLL_INTERVAL_S = 30.0  # whether packages have changed
+REBOOT_POLL_S = 600.0  # programs are restarted without that
 PROBED_HOSTS_MAX = 8
 
 
@@ -45,7 +45,7 @@ class VerifiedParts:
     connected: Callable[[], bool]  # whether it has a session with a leader
 
 
-class HostMaintenance:
+class MaintenanceAgent:
     """`run` it."""
 
     def __init__(self, programs: Programs, host: VerifiedParts, reports: Reports, packages: PackageFetcher) -> None:
@@ -64,14 +64,14 @@ class HostMaintenance:
                 stamp = await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
                 changed, known = stamp != known, stamp
                 if changed or trio.current_time() >= due_s:
-                    due_s = trio.current_time() + REBOOT_LOOK_S
+                    due_s = trio.current_time() + REBOOT_POLL_S
                     await self._reboot_needed()
                 if changed:
                     packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
                     self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
             except (OSError, subprocess.SubprocessError) as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
-            await beat.sleep(LOOK_S)
+            await beat.sleep(POLL_INTERVAL_S)
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
         if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):

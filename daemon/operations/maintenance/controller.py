@@ -25,7 +25,7 @@ from proto.process import clock
 from raft.status import RaftStatus
 from spec.maintenance.runs import step_of
 
-BUSY_LOOK_S, WAITING_LOOK_S, IDLE_LOOK_S = 0.2, 1.0, 60.0
+BUSY_POLL_S, WAITING_POLL_S, IDLE_POLL_S = 0.2, 1.0, 60.0
 ANSWER_S_MAX = 10.0
 VOTER_SILENT_MS_MAX = 1_000
 VOTER_LAG_ENTRIES_MAX = 100
@@ -44,7 +44,7 @@ def consensus_of(status: RaftStatus) -> Consensus:
     return Consensus(leader_id, voters, voters & {leader_id, *following})
 
 
-class Maintainer:
+class MaintenanceController:
     """Keeps nothing between rounds: all that the next leader needs is in the store."""
 
     def __init__(self, context: VoterContext) -> None:
@@ -52,8 +52,8 @@ class Maintainer:
 
     def loops(self) -> list[Loop]:
         return [
-            Loop("maintenance runs", IDLE_LOOK_S, self._advance, wakes=changes_to("maintenances"), share_max=0.5),
-            Loop("maintenance windows", IDLE_LOOK_S, self._open_window, wakes=changes_to("schedules")),
+            Loop("maintenance runs", IDLE_POLL_S, self._advance, wakes=changes_to("maintenances"), share_max=0.5),
+            Loop("maintenance windows", IDLE_POLL_S, self._open_window, wakes=changes_to("schedules")),
         ]
 
     async def _advance(self) -> float | None:
@@ -77,7 +77,7 @@ class Maintainer:
         await context.leading().writer.commit(
             lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers)
         )
-        return BUSY_LOOK_S if busy else WAITING_LOOK_S
+        return BUSY_POLL_S if busy else WAITING_POLL_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
         context, step = self._context, step_of(host)
@@ -85,12 +85,12 @@ class Maintainer:
             await context.leadership.hand_over()
         answer: steps.Answer = ""
         if step in (steps.RECHECK, steps.VERIFY):
-            answer = await context.pass_on(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
+            answer = await context.forward_to(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
         elif step in (steps.ACTION, steps.REBOOT, steps.CHECK):
             store = await context.current_store()  # a leader that was replaced may not know of an abort
             request = self._program(run, host)
             request.status_only = not may_start_program(store, run, host, consensus_of(context.member.status()))
-            answer = await context.pass_on(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)
+            answer = await context.forward_to(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)
         return answer
 
     def _program(self, run: Maintenance, host: MaintenanceHost) -> RunProgramRequest:
@@ -117,7 +117,7 @@ class Maintainer:
         if schedule is None:
             return None
         await self._context.leading().writer.commit(lambda draft: plan_window(draft, self._copy_script))
-        return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_LOOK_S)
+        return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_POLL_S)
 
     def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:
         run.sealed_script = opened_field(self._context.identity, schedule, "sealed_script")

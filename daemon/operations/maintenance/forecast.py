@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.leader.orchestration.services.drain import lasting_hindrances
+from daemon.leader.orchestration.services.drain import lasting_obstacles
 from daemon.operations.maintenance.safety import Obstacle
 from daemon.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
 from daemon.state.claims import outlives_host
@@ -150,7 +150,7 @@ class Forecaster:
         kind, count = Counter(each.kind for _, each in refused).most_common(1)[0]
         node, refusal = next(pair for pair in refused if pair[1].kind == kind)
         why = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
-        waits = any(each.hindrance in lasting_hindrances(task) for _, each in refused)
+        waits = any(each.hindrance in lasting_obstacles(task) for _, each in refused)
         return Fate.WAITS if waits else Fate.STUCK, why
 
 

@@ -28,7 +28,7 @@ from typing import Any, BinaryIO
 LOCK, STARTED, ENDED, OUTPUT = ".lock", ".started", ".ended", "output"
 OUTPUT_BYTES_MAX = 8 << 20  # of one program; of the rest only the end is kept
 PIECE_BYTES = 64 << 10
-LOOK_S, BACKGROUND_LOOK_S = 0.1, 1.0
+POLL_INTERVAL_S, BACKGROUND_POLL_S = 0.1, 1.0
 PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 LAST_OUTPUT_S_MAX = 1.0  # what it left running in the background may write for ever
 NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells report them
@@ -92,7 +92,7 @@ def supervise(order_file: Path) -> None:
             _write(record.with_suffix(ENDED), json.dumps(result))
             # Background programs would die of SIGPIPE without a reader, and with this process's systemd unit.
             while _reap({}):
-                output.pump(BACKGROUND_LOOK_S)
+                output.pump(BACKGROUND_POLL_S)
             output.drain()
 
 
@@ -121,8 +121,8 @@ def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
     while _reap(exit_codes) and (timed_out or exit_codes[process.pid] is None):
         if time.monotonic() >= signal_at_s:
             _signal_descendants(signal.SIGKILL if timed_out else signal.SIGTERM)
-            signal_at_s, timed_out = time.monotonic() + (LOOK_S if timed_out else order["grace_s"]), True
-        output.pump(LOOK_S)
+            signal_at_s, timed_out = time.monotonic() + (POLL_INTERVAL_S if timed_out else order["grace_s"]), True
+        output.pump(POLL_INTERVAL_S)
     process.returncode = exit_codes[process.pid] or 0
     return {"exit_code": process.returncode, "timed_out": timed_out}
 

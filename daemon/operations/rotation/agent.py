@@ -29,7 +29,7 @@ RETRY_S_MIN, RETRY_S_MAX = 0.25, 10.0
 DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
-class Follower:
+class RotationAgent:
     """`reconnect` dials the other Raft members again. `mesh_follows`: whether the proxy uses a cluster's CAs."""
 
     def __init__(

@@ -16,7 +16,7 @@ from daemon.node.join_port.client import ask
 from daemon.node.rpc.errors import is_removal
 from daemon.node.rpc.peers import Peers
 from daemon.operations.join.client import known_node
-from daemon.operations.rotation.agent import Follower
+from daemon.operations.rotation.agent import RotationAgent
 from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint, fingerprints
 from proto.host_pb2 import JoinGreeting, JoinRequest
 from proto.objects_pb2 import NODE_ROLE_VOTER
@@ -27,18 +27,18 @@ from proto.process.sockets import Sockets
 logger = logging.getLogger(__name__)
 
 WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
-LOOK_S = 10.0  # with one
+POLL_INTERVAL_S = 10.0  # with one
 ASK_S_MAX = 5.0
 ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
 
 
-class CatchingUp:
+class CatchUp:
     """`usual_port`: of voters whose join port an earlier version did not note."""
 
     def __init__(
         self,
         identity: Identity,
-        follower: Follower,
+        follower: RotationAgent,
         peers: Peers,
         sockets: Sockets,
         usual_port: int,
@@ -56,7 +56,7 @@ class CatchingUp:
             await trio.sleep(backoff.delay)
             if self._connected():
                 while self._connected():
-                    await beat.sleep(LOOK_S)
+                    await beat.sleep(POLL_INTERVAL_S)
                 backoff.reset()
                 continue
             backoff.increase()

@@ -8,7 +8,7 @@ import grpc
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.leader.loops import CLOSE_LOOK_S, Loop, changes_to
+from daemon.leader.loops import CLOSE_POLL_S, Loop, changes_to
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.rpc.relay import host_method, relay
@@ -32,7 +32,7 @@ def is_absent(node: objects.Node, rotation: Rotation) -> bool:
     return node.state == objects.NODE_STATE_DOWN or node.meta.id in rotation.skipped_node_ids
 
 
-class RotationDriver:
+class RotationController:
     """Its state is in memory only: a new leader asks all hosts again."""
 
     def __init__(self, voter: VoterContext) -> None:
@@ -69,7 +69,7 @@ class RotationDriver:
                 nursery.start_soon(self._ask, node, limiter)
         if self._awaited(rotation):
             self._settled_s = None
-            return CLOSE_LOOK_S
+            return CLOSE_POLL_S
         if self._settled_s is None:
             self._settled_s = trio.current_time() + (SETTLE_S if rotation.phase != Rotation.PHASE_DROP else 0)
         if (left_s := self._settled_s - trio.current_time()) > 0:

@@ -6,7 +6,7 @@ from cryptography import x509
 
 from daemon.access.client_renewal import account_of, knows_key, renewed_end_unix_ms
 from daemon.access.exchange import requested_key
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import rights_of
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
@@ -22,7 +22,7 @@ CERTIFICATE_BYTES_MAX = 2 << 10  # twice ours; `issuer_among` keeps thousands, a
 
 
 async def trade_certificate(
-    voter: VoterContext, memory: RevocationMemory, request: ExchangeRequest, _address: str
+    voter: VoterContext, memory: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
     """On the leader. The old certificate may be forged, so it is the key that counts. Raises Refused."""
     key, store, now_unix_ms = requested_key(request), await voter.current_store(), clock.unix_ms()

@@ -17,11 +17,11 @@ from proto.nodes_pb2 import DaemonLife
 logger = logging.getLogger(__name__)
 
 TELL_S_MAX = 2.0
-TOLD_LOOK_S = 0.02
-UPGRADE_LOOK_S = 0.5
+TOLD_POLL_S = 0.02
+UPGRADE_POLL_S = 0.5
 
 
-class Life:
+class DaemonLifecycle:
     """Two files are there while a daemon runs: one on disk, and one in memory, which a restart of the host takes."""
 
     def __init__(self, host: HostConfig, versions: Versions) -> None:
@@ -51,7 +51,7 @@ class Life:
         reports.life(self._now)
         task_status.started()
         while self._now.upgrading:
-            await trio.sleep(UPGRADE_LOOK_S)
+            await trio.sleep(UPGRADE_POLL_S)
             self._now.upgrading = self._versions.on_trial()
             reports.life(self._now)
 
@@ -61,7 +61,7 @@ class Life:
         reports.life(self._now)
         with trio.move_on_after(TELL_S_MAX):
             while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event
-                await trio.sleep(TOLD_LOOK_S)
+                await trio.sleep(TOLD_POLL_S)
         return self._now.stop_id
 
 

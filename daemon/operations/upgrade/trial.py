@@ -17,7 +17,7 @@ STEADY_S = 5.0  # for so long it must stay so
 SETTLE_S_MAX = 10.0  # for the daemon before, which may just be finding a new leader
 STOP_S_MAX = 20.0
 FAILED_STOP_S_MAX = 3.0
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
@@ -64,7 +64,7 @@ def _settled(socket: Path) -> LocalStatusReply | None:
         status = service.status(socket)
         if not health.problem(LocalStatusReply(), status) or time.monotonic() > deadline_s:
             return status
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _start(
@@ -81,7 +81,7 @@ def _start(
             raise NotUpgraded(f"nothing started fairwayd within {HEALTHY_S_MAX:g} s")
         if process is not None and process != last:  # it began just before the link changed
             service.restart(last := process, FAILED_STOP_S_MAX)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     unhealthy_s = time.monotonic()
     while True:
         problem = health.problem(before, service.status(socket))
@@ -93,4 +93,4 @@ def _start(
                 raise NotUpgraded(f"fairwayd {build.name} is not healthy after {HEALTHY_S_MAX:g} s: {problem}")
         elif time.monotonic() - unhealthy_s >= steady_s:
             return
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)

@@ -18,7 +18,7 @@ from proto.process import durable
 
 FOLDER = Path("/var/lib/fairway-versions")
 LOCK_S_MAX = 2.0  # who only looks at the lock has it for a moment
-_LOCK_LOOK_S = 0.02
+_LOCK_POLL_S = 0.02
 
 
 class NotUpgraded(Exception):
@@ -57,7 +57,7 @@ class Versions:
                 except BlockingIOError:
                     if time.monotonic() > deadline_s:
                         raise NotUpgraded("another upgrade is running on this host; wait for its end") from None
-                    time.sleep(_LOCK_LOOK_S)
+                    time.sleep(_LOCK_POLL_S)
             self._trial.unlink(missing_ok=True)
             try:
                 yield

@@ -24,7 +24,7 @@ from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import level_of
 
 RECORD_S_MAX = 3.0
-LOOK_S = 10.0
+POLL_INTERVAL_S = 10.0
 _RECORD_ADMIN = Method.of(CONTROL.methods_by_name["RecordAdmin"])
 
 
@@ -59,9 +59,9 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
     return reply
 
 
-async def keep_recording(voter: VoterContext) -> None:
+async def record_new_admins(voter: VoterContext) -> None:
     while True:
-        await beat.sleep(LOOK_S)
+        await beat.sleep(POLL_INTERVAL_S)
         with contextlib.suppress(Refused):
             for admin in new_admins.unrecorded(voter.identity):
                 await _record(voter, admin)

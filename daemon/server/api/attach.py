@@ -16,7 +16,7 @@ from runtime.exec.attach import AttachSession
 from runtime.runtime import Runtime
 
 TASK_NEWS_S_MAX = 5.0  # who asks may have heard of the task before its host
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 NO_CONTAINER = 125  # the exit code, as docker has it
 VISIT_END_S_MAX = 3.0
 END_S_MAX = 10.0  # from the end of what it writes to that of the process
@@ -33,7 +33,7 @@ async def serve_attach(
     """Until the process ends, or the caller disappears, which ends the task. `known`: whether the host has a task."""
     with trio.move_on_after(TASK_NEWS_S_MAX):
         while not known(start.task_id):  # noqa: ASYNC110 the view tells nobody of single tasks
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
     if not known(start.task_id):
         raise Refused("the task is no longer on its host", Kind.NOT_FOUND)
     attachment = attachments.of(start.task_id)

@@ -29,7 +29,7 @@ from proto.rules.metadata import REGION, TENANT
 
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 WATCH_S = 0.25  # between looks at who leads while a call is under way
 ANSWER_S_MAX = 2.0  # of a host that works
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
@@ -72,7 +72,7 @@ class Forwarder:
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
             once = not method.is_repeatable(request)
             if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
                 continue
             work = partial(self._pass_on, leader, method, caller, context, receive, send, request)
             try:
@@ -89,7 +89,7 @@ class Forwarder:
                     if await self._answers(leader):
                         raise
                     raise Refused(OVERTAKEN, Kind.UNAVAILABLE) from None
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
         return False
 
     async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
@@ -182,7 +182,7 @@ class Forwarder:
                 self._lost_s = now_s
             if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
 
 def _metadata(caller: Caller) -> tuple[tuple[str, str], ...]:

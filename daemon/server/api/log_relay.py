@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 TASKS_MAX = 200
 STREAMS_PER_TASK = 0.5  # of a limited caller's quota
-FOLLOW_LOOK_S = 1.0
+FOLLOW_POLL_S = 1.0
 OUTAGE_SAID_S = 5.0  # a daemon that is only restarted is not worth a word
 ANSWER_S_MAX = 10.0
 FIRST_ANSWER_S_MAX = 2.0  # where what comes is waited for: a host that is silent holds up the others no longer
@@ -103,7 +103,7 @@ class LogRelay:
                         await nursery.start(follow, task)
                 if 0 < self._request.until_unix_ms < clock.unix_ms():
                     return
-                await trio.sleep(FOLLOW_LOOK_S)
+                await trio.sleep(FOLLOW_POLL_S)
                 if revision == self._store.revision:
                     continue
                 if not any(target.exists(self._store) for target in targets):
@@ -152,7 +152,7 @@ class LogRelay:
             async with channel:
                 await self._log(task, self._request.tail_lines, channel.send, follow=False)
 
-    async def _log(self, task: objects.Task, tail_lines: int, pass_on: PassOn, *, follow: bool) -> None:
+    async def _log(self, task: objects.Task, tail_lines: int, forward_to: PassOn, *, follow: bool) -> None:
         """Until the log ends; where it is followed, over restarts of its host's daemon."""
         request = self._request
         place = self._places.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
@@ -170,7 +170,7 @@ class LogRelay:
         lost_s, said = 0.0, False
         self._go_on(ask, place)
         while True:
-            refused, heard = await self._read(task, ask, place, pass_on)
+            refused, heard = await self._read(task, ask, place, forward_to)
             if refused is None:
                 return
             logger.info("log of task %s: %s", task.meta.name, refused.message)
@@ -181,15 +181,15 @@ class LogRelay:
             if request.follow and not follow and not ended(task):
                 return  # what keeps its log away is said when it is followed
             if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
-                await pass_on(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
+                await forward_to(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if heard:
                 lost_s, said = 0.0, False
             elif lost_s >= OUTAGE_SAID_S and not said:
-                await pass_on(self._note(task, f"{refused.message}; the log goes on when its host answers again"))
+                await forward_to(self._note(task, f"{refused.message}; the log goes on when its host answers again"))
                 said = True
-            await trio.sleep(FOLLOW_LOOK_S)
-            lost_s += FOLLOW_LOOK_S
+            await trio.sleep(FOLLOW_POLL_S)
+            lost_s += FOLLOW_POLL_S
             self._go_on(ask, place)
 
     def _go_on(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
@@ -215,7 +215,7 @@ class LogRelay:
         return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
 
     async def _read(
-        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, pass_on: PassOn
+        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: PassOn
     ) -> tuple[Refused | None, bool]:
         """Why it ended before its end, and whether there was an answer."""
         heard, held = False, ExitStack()
@@ -239,7 +239,7 @@ class LogRelay:
                     named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
                     named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
                     named.scanned_unix_ns = chunk.scanned_unix_ns
-                    await pass_on(named)
+                    await forward_to(named)
         except Refused as refused:
             return refused, heard
         except grpc.aio.AioRpcError as error:

@@ -10,7 +10,7 @@ import trio
 from daemon.agent.agent import Agent
 from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.moved_leader import MovedLeader
-from daemon.agent.session.transport import Line, OwnLine, RemoteLine
+from daemon.agent.session.transport import LocalTransport, RemoteTransport, Transport
 from daemon.leader.context import VoterContext
 from daemon.network.sites.directory import Paths
 from daemon.node.config.sections import Config
@@ -19,7 +19,7 @@ from daemon.node.host.view import HostView
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.node.rpc.peers import Peers
 from daemon.server.api.leader_proxy import Forwarder
-from daemon.server.assembly.voter_directory import Places
+from daemon.server.assembly.voter_directory import VoterDirectory
 from net.probes.socket import ProbeSocket
 
 
@@ -31,7 +31,7 @@ class LeaderLink:
         agent: Agent,
         peers: Peers,
         datagrams: ProbeSocket,
-        places: Places,
+        places: VoterDirectory,
         voter: VoterContext | None,
         paths: Paths,
     ) -> None:
@@ -86,11 +86,11 @@ class LeaderLink:
             await self._moved.wait_changed()
             nursery.cancel_scope.cancel()
 
-    def _open_line(self, to: Leader) -> Line:
+    def _open_line(self, to: Leader) -> Transport:
         if self._voter is not None and to.node_id == self._node_id:
-            return OwnLine(self._voter.serve_own_session, self._voter.leadership.answer_pulse)
+            return LocalTransport(self._voter.serve_own_session, self._voter.leadership.answer_pulse)
         stub: Any = self._peers.host(to.node_id, to.address, to.api_port)
-        return RemoteLine(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
+        return RemoteTransport(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
 
 
 def _fault(voter: VoterContext, view: HostView) -> str:

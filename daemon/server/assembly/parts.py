@@ -10,43 +10,43 @@ import trio
 
 from daemon.access.audit.index import AuditIndex
 from daemon.access.audit.recorder import Recorder
-from daemon.access.exchange import Exchange
-from daemon.access.revocation_cache import RevocationMemory
+from daemon.access.exchange import RegionController
+from daemon.access.revocation_cache import RevocationCache
 from daemon.agent.agent import Agent
 from daemon.agent.disconnected import secret_cache
 from daemon.agent.disconnected.contact import Contact
 from daemon.agent.floating_addresses.agent import FloatingAgent
 from daemon.agent.floating_addresses.failsafe import Failsafe, leader_of
-from daemon.agent.garbage.agent import Collector
+from daemon.agent.garbage.agent import GarbageCollector
 from daemon.agent.garbage.observation import INCOMING
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.load.agent import LoadAgent
 from daemon.agent.network.agent import NetworkAgent
-from daemon.agent.project_files import ShippedAgent
+from daemon.agent.project_files import ProjectFilesAgent
 from daemon.agent.reports import Reports
-from daemon.agent.secrets import FileAgent
+from daemon.agent.secrets import SecretAgent
 from daemon.agent.tasks.attachments import Attachments
 from daemon.agent.tasks.container import ContainerHost
 from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.permissions import HostGuard
-from daemon.agent.tasks.restore_gate import DumpGate
-from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.tasks.restore_gate import RestoreGate
+from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.usage.collector import UsageCollector
-from daemon.agent.volumes.agent import VolumeKeeper
+from daemon.agent.volumes.agent import HostVolumes
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.presence import Presence
-from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import Host
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.agent.volumes.usage import sample_volumes
 from daemon.leader.context import VoterContext, require_voter
-from daemon.monitoring.doctor.agent import HostDoctor
-from daemon.monitoring.doctor.host_context import Subject
+from daemon.monitoring.doctor.agent import DoctorAgent
+from daemon.monitoring.doctor.host_context import HostContext
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.log import EventLog
 from daemon.network.ingress.agent import ProxyAgent
 from daemon.network.ingress.secret_server import secret_sources
-from daemon.network.regions.controller import Exchange as RegionExchange
+from daemon.network.regions.controller import RegionController as RegionExchange
 from daemon.network.regions.links import Links
 from daemon.network.sites.agent import TunnelAgent
 from daemon.node.config.sections import Config
@@ -68,7 +68,7 @@ from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
 from daemon.server.api.task_file_contents import read_contents
 from daemon.server.assembly.leader_link import LeaderLink
-from daemon.server.assembly.voter_directory import Places
+from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
 from daemon.workloads.images.pulls import ImagePulls
 from daemon.workloads.images.transfer_limits import Intake
@@ -100,7 +100,7 @@ class Parts:
         machine: Machine,
         identity: Identity,
         view: HostView,
-        places: Places,
+        places: VoterDirectory,
         peers: Peers,
         voter: VoterContext | None,
         tunnel: TunnelAgent,
@@ -112,8 +112,8 @@ class Parts:
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
-        self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
-        self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
+        self.revocations = RevocationCache(config.host.state_folder, identity.cluster_id, view)
+        self.exchanges: dict[str, RegionController] = {}  # of all features, for the join port
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()
@@ -132,7 +132,7 @@ class Parts:
             runtime,
             network_agent,
             images,
-            VolumeAgent(volumes, view, reports),
+            VolumeRemover(volumes, view, reports),
             FloatingAgent(
                 machine.floating_addresses(),
                 view,
@@ -145,7 +145,7 @@ class Parts:
             view,
             reports,
             SavedView(config.host.state_folder),
-            TaskNotes(self.task_folders.notes),
+            SavedTaskState(self.task_folders.notes),
             places.own_address,
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
@@ -157,7 +157,7 @@ class Parts:
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
         self.voter_parts = self._build_voter_parts(voter, room) if voter is not None else None
 
-        self.subject = subject = Subject(
+        self.subject = subject = HostContext(
             identity,
             machine.system,
             runtime,
@@ -174,10 +174,10 @@ class Parts:
             tunnel,
             config,
         )
-        self.garbage = Collector(
+        self.garbage = GarbageCollector(
             config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
         )
-        self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
+        self.doctor = DoctorAgent(subject, reports, self.metrics, self.garbage.may_go)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(
@@ -186,13 +186,15 @@ class Parts:
 
         holds = machine.holds()
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
-        self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
-        self.presence = Presence(keeper.host, volumes, keeper.open, agent.may_still_write)
-        self.serving = VolumeServing(keeper.host, self.presence)
+        self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
+        self.presence = Presence(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
+        self.serving = VolumeServing(host_volumes.host, self.presence)
         self.imports = VolumeImports(volumes, view, self.serving)
-        self.dump_gate = DumpGate(view, self.presence.open)
+        self.restore_gate = RestoreGate(view, self.presence.open)
         pools = [pool.name for pool in config.storage.pools]
-        self.usage = UsageCollector(view, runtime.groups, machine.system, pools, partial(sample_volumes, keeper.host))
+        self.usage = UsageCollector(
+            view, runtime.groups, machine.system, pools, partial(sample_volumes, host_volumes.host)
+        )
 
     def container_host(self) -> ContainerHost:
         """What the agent starts and stops containers by."""
@@ -203,10 +205,10 @@ class Parts:
             self.network,
             self.volumes,
             images,
-            FileAgent(
+            SecretAgent(
                 self.machine.secret_files(), view, self.peers, self.places.voters, own_files, self._copies("tasks")
             ),
-            ShippedAgent(runtime, images, self.volumes, view, config.host.state_folder),
+            ProjectFilesAgent(runtime, images, self.volumes, view, config.host.state_folder),
             view,
             self.task_folders,
             self.agent.withdrawn,
@@ -214,9 +216,9 @@ class Parts:
             self.attachments,
             HostGuard(view, own_permissions(config)),
             self.proxy.routes_ready,
-            self.dump_gate.open,
-            self.keeper.fence_kill,
-            self.dump_gate,
+            self.restore_gate.open,
+            self.host_volumes.fence_kill,
+            self.restore_gate,
         )
 
     def _build_voter_parts(self, voter: VoterContext, room: Room) -> VoterParts:
@@ -232,9 +234,9 @@ class Parts:
             ScheduledBackups(self.config.backup, voter.member, self.identity, self.file_archives, clock.unix_ms),
         )
 
-    def _copies(self, name: str) -> secret_cache.SealedCopies:
+    def _copies(self, name: str) -> secret_cache.SecretCache:
         folder = self.config.host.state_folder / secret_cache.FOLDER / name
-        return secret_cache.SealedCopies(folder, private_key_pem(self.identity.key))
+        return secret_cache.SecretCache(folder, private_key_pem(self.identity.key))
 
     def _majority_silent_s(self) -> float:
         return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0

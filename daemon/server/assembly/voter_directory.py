@@ -25,7 +25,7 @@ REMEMBER_SOON_S, REMEMBER_LEARNER_S = 1.0, 5.0  # while consensus has no leader 
 logger = logging.getLogger(__name__)
 
 
-class Places:
+class VoterDirectory:
     """By the newest state that this host has, else as it remembers them."""
 
     def __init__(self, config: Config, identity: Identity, view: HostView, sockets: Sockets) -> None:

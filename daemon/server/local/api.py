@@ -9,9 +9,9 @@ from typing import Protocol
 
 import trio
 
-from daemon.monitoring.doctor.cluster_check import Consultation, alone
+from daemon.monitoring.doctor.cluster_check import ClusterCheck, alone
 from daemon.monitoring.doctor.findings.builders import error
-from daemon.monitoring.doctor.host_check import Examiner
+from daemon.monitoring.doctor.host_check import HostCheck
 from daemon.node.config.checks import labels_in
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
@@ -24,7 +24,7 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.network_settings import VXLAN_PORT
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Receive
-from daemon.operations.join.auto_join import LOOK_S, AutoJoin
+from daemon.operations.join.auto_join import POLL_INTERVAL_S, AutoJoin
 from daemon.operations.join.client import cas_at, join_cluster
 from daemon.operations.join.earlier_state import EarlierState
 from daemon.operations.join.initialise import initialise
@@ -153,7 +153,7 @@ class LocalApi:
                 if self._membership.phase not in _INSIDE:
                     return await trio.to_thread.run_sync(self._obstacle)
             await self._membership.wait_left()
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
     def _obstacle(self) -> str:
         return self._lost.damage or self._membership.earlier.obstacle()
@@ -226,10 +226,10 @@ class LocalApi:
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None and parts.voter is not None:
-            return await Consultation(parts.voter, parts.doctor).ask(request.hosts_max)
+            return await ClusterCheck(parts.voter, parts.doctor).ask(request.hosts_max)
         if parts is not None:
             return alone(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
-        examined, name = await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname()
+        examined, name = await HostCheck(self._machine.system, None, list).examine(), self._machine.system.hostname()
         if await trio.to_thread.run_sync(self._lost.is_lost):
             lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
             return alone(examined, name, member=False, why=lost)
@@ -260,7 +260,10 @@ class LocalApi:
         if parts is not None:
             examined, name = await parts.doctor.examine(), parts.identity.membership.node_name
         else:
-            examined, name = await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname()
+            examined, name = (
+                await HostCheck(self._machine.system, None, list).examine(),
+                self._machine.system.hostname(),
+            )
         reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
         for finding in examined.findings:
             reply.findings.add(where=name).MergeFrom(finding)

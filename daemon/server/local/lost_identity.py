@@ -12,7 +12,7 @@ from daemon.node.host.view import HostView
 from daemon.node.identity.identity import KEY_FILE, Identity, IdentityBroken
 from daemon.node.identity.keys import load_private_key
 from daemon.node.identity.node_names import node_name_from_hostname
-from daemon.node.identity.repair import keep_copy, load_mended
+from daemon.node.identity.repair import keep_copy, load_repaired
 from daemon.server.machine import Machine
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from proto.process import damaged
@@ -31,7 +31,7 @@ class LostIdentity:
 
     def load(self) -> Identity | None:
         try:
-            identity = load_mended(self._config.identity_folder)
+            identity = load_repaired(self._config.identity_folder)
         except IdentityBroken as error:
             identity, self.damage = None, str(error)
         if identity is None and (problem := self.problem()):

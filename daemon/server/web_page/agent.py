@@ -42,7 +42,7 @@ class _Place(NamedTuple):
     address: str
 
 
-class PageKeeper:
+class WebPageAgent:
     def __init__(
         self,
         voter: VoterContext,

@@ -54,7 +54,7 @@ def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     found = [each for each in unused if each.find.volume_id == volume.meta.id]
     found += [each for each in unknown if (each.app, each.name) == (volume.app, volume.meta.name)]
     if not found and (aside := unused_data.set_aside(draft.store).get(volume.meta.id)):
-        raise _refusal(volume, "; ".join(unused_data.set_aside_words(full_name(volume), aside)))
+        raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), aside)))
     if not found:
         raise Refused(f"{node.meta.name} has no unused data of volume {full_name(volume)}", Kind.NOT_FOUND)
     if len(found) > 1:

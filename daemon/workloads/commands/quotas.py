@@ -8,7 +8,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import check_written_quota
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
-from daemon.state.quota import Use, amount_text, amount_words, quota_of, use_by
+from daemon.state.quota import Use, amount_text, format_amount, quota_of, use_by
 from daemon.state.services import is_job, slots_of
 from daemon.state.usage import Holdings, usage_of
 from proto import control_pb2 as control
@@ -91,7 +91,7 @@ def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
     for field, allowed in quota.ListFields():
         if (amount := getattr(asked, field.name, 0)) > allowed:
             yield (
-                f"the apps of tenant {tenant} ask for {amount_words(field.name, amount)} with this one, and its quota "
+                f"the apps of tenant {tenant} ask for {format_amount(field.name, amount)} with this one, and its quota "
                 f"allows {amount_text(field.name, allowed)}: some tasks will be pending"
             )
 

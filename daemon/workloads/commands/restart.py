@@ -11,7 +11,7 @@ from daemon.state.dependencies import waits_for
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_service, find_services, find_tasks
 from daemon.state.services import is_job
-from daemon.state.task_steps import tell_to_stop
+from daemon.state.task_steps import request_stop
 from daemon.state.tasks import assigned, wanted
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -120,7 +120,7 @@ def _restart_task(draft: Draft, target: str) -> control.RestartReply:
     _checked_name(service)
     for task in found:  # two of them while one replaces the other
         edited = draft.edit(task)
-        tell_to_stop(edited, RESTARTED)
+        request_stop(edited, RESTARTED)
         edited.ClearField("absence")  # a lost task is not to be resumed
     name = f"{found[-1].app}/{found[-1].meta.name}"
     message = f"{name}: it is replaced"

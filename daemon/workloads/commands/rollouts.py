@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.state.images import digests_of, image_of_digest, scopes_for, shipped_digests
+from daemon.state.images import digests_of, image_of_digest, project_file_digests, scopes_for
 from daemon.state.leases import LeasePool
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from proto import control_pb2 as control
@@ -46,7 +46,7 @@ def plan_steer(
 
 def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
     """The tenant may have been limited to some registries since. What runs now may stay."""
-    new = digests_of(revision) - digests_of(service) - set(shipped_digests(revision.spec.container))
+    new = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
     for digest in sorted(new):
         if (image := image_of_digest(store, scopes_for(store, service), digest)) is not None:
             what = f"image {image.meta.name} of revision {revision.generation}"

@@ -12,7 +12,7 @@ from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
 from daemon.state.draft import Draft
-from daemon.state.files import kind_word
+from daemon.state.files import format_file_kind
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
@@ -31,7 +31,7 @@ FILES_MAX = 5_000  # versions of one tenant
 
 def check_file(kind: int, name: str, content: bytes) -> None:
     """Raises Refused; never says what is in it."""
-    word = kind_word(kind)
+    word = format_file_kind(kind)
     if kind not in (objects.FILE_KIND_SECRET, objects.FILE_KIND_CONFIG):
         raise Refused("the request names neither a secret nor a config")
     if problem := file_name_problem(name) or content_problem(content):
@@ -69,7 +69,7 @@ class AppFiles:
     def _external(self, mount: objects.FileMount) -> objects.TaskFile:
         newest = newest_of(self.draft.store, self.tenant, mount.kind, mount.name)
         if newest is None:
-            word = kind_word(mount.kind)
+            word = format_file_kind(mount.kind)
             raise Refused(
                 f"there is no {word} {mount.name} in the cluster: `fairway {word} create {mount.name} FILE` makes it",
                 Kind.NOT_FOUND,
@@ -78,7 +78,7 @@ class AppFiles:
         return newest
 
     def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
-        word, name = kind_word(prepared.kind), prepared.meta.name
+        word, name = format_file_kind(prepared.kind), prepared.meta.name
         newest = newest_of(self.draft.store, self.tenant, prepared.kind, name)
         if newest is not None and newest.app != self.app:
             whose = f"of app {newest.app}" if newest.app else "an operator's"
@@ -104,7 +104,7 @@ def plan_create_file(
     """A secret or config, or a new version of one, which the services that use it get by new tasks. Raises Refused."""
     reply = control.CreateFileReply()
     tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
-    word = kind_word(kind)
+    word = format_file_kind(kind)
     newest = newest_of(draft.store, tenant, kind, name)
     if not request.new_version and newest is not None:
         change = "; a new version of it: `fairway secret rotate`" if kind == objects.FILE_KIND_SECRET else ""
@@ -139,7 +139,7 @@ def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile 
 
 def _move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
     """Services that use a file go on to its new version; their names."""
-    reason = f"{kind_word(file.kind)} {file.meta.name}: version {before} -> {file.version}"
+    reason = f"{format_file_kind(file.kind)} {file.meta.name}: version {before} -> {file.version}"
     moved = []
     users = [
         service
@@ -167,7 +167,7 @@ def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.F
 def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
     """All versions of it. Raises Refused while a service or a task uses one."""
     versions = versions_of(nameable(draft.store), tenant, kind, name)
-    word = kind_word(kind)
+    word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
     if versions[-1].app:
@@ -193,7 +193,8 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
         found = versions_of(store, tenant, kind, name)[::-1]
         if not found:
             raise Refused(
-                f"there is no {kind_word(kind)} {name}; `fairway {kind_word(kind)} ls` lists them", Kind.NOT_FOUND
+                f"there is no {format_file_kind(kind)} {name}; `fairway {format_file_kind(kind)} ls` lists them",
+                Kind.NOT_FOUND,
             )
     else:
         newest: dict[tuple[str, str], objects.TaskFile] = {}
@@ -223,5 +224,5 @@ def shown(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
 
 
 def _in_file(file: objects.TaskFile) -> str:
-    word = kind_word(file.kind)
+    word = format_file_kind(file.kind)
     return f"{word} {file.meta.name} is in the Compose file of app {file.app}: change it there and deploy again"

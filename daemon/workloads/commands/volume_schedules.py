@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.backup_retention import KNOWN_MAX, backups_words, expired
+from daemon.state.backup_retention import KNOWN_MAX, expired, format_backups
 from daemon.state.backups import find_target, loses_backups
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -64,10 +64,10 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
     if policy is None or not loses_backups(before, volume):
         return ""
     status.retention_due = True
-    return _loss_words(before, policy, draft.now_unix_ms)
+    return _format_loss(before, policy, draft.now_unix_ms)
 
 
-def _loss_words(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
+def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
     known, was = before.backup_status.known, retention_words(before.backup.keep) or "all"
     change = f"volume {before.meta.name} keeps fewer backups ({was} -> {retention_words(policy.keep)})"
     if before.backup.cron != policy.cron:
@@ -75,4 +75,4 @@ def _loss_words(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
     going = expired(known, policy, now_unix_ms)
     if not 0 < len(known) < KNOWN_MAX:
         return f"{change}: this removes those of `fairway volume backups {full_name(before)}` that it no longer covers"
-    return f"{change}: this removes {backups_words(going) or 'none yet'}"
+    return f"{change}: this removes {format_backups(going) or 'none yet'}"

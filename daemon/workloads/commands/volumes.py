@@ -279,7 +279,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         advice = unused_data.adoption_advice(full_name(volume), found)
         yield f"Other data of it lie unused in {unused_data.places_text(found)}; {advice}."
     if found := unused_data.set_aside(store).get(volume.meta.id):
-        yield f"Some {'; '.join(unused_data.set_aside_words(full_name(volume), found))}."
+        yield f"Some {'; '.join(unused_data.format_set_aside(full_name(volume), found))}."
     if not volume.node_id:
         for node in sorted(nodes.values(), key=lambda node: node.meta.name):
             refusal = draft.pools.refusal(node, [volume])
@@ -299,7 +299,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     if volume.snapshots:
         yield f"Snapshots: {', '.join(each.name for each in volume.snapshots)}."
     if volume.HasField("failover"):
-        yield f"Last failover: {claims.failover_words(volume.failover)}."
+        yield f"Last failover: {claims.format_failover(volume.failover)}."
     if volume.HasField("failure"):
         yield f"Last failure: {volume.failure.message}."
     if why := group.why_pinned(by_itself=True):

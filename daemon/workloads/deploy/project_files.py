@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.images import app_scopes, image_of_digest, shipped_digests
+from daemon.state.images import app_scopes, image_of_digest, project_file_digests
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -15,7 +15,7 @@ def check_held(store: Store, app: control.AppSpec) -> None:
     """The caller has all files that the app mounts, or the app mounts them already. Raises Refused."""
     tenant = app.tenant or DEFAULT_TENANT
     scopes, services = app_scopes(store, tenant, app.name), store.table(objects.Service).by("app", (tenant, app.name))
-    mounted = {digest for service in services for digest in shipped_digests(service.spec.container)}
+    mounted = {digest for service in services for digest in project_file_digests(service.spec.container)}
     for name in sorted(app.services):
         for mount in app.services[name].container.mounts:
             digest = mount.shipped.digest

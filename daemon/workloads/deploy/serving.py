@@ -53,7 +53,7 @@ def awaits_own_certificate(store: Store, services: Iterable[objects.Service]) ->
     return any(issuer == CLUSTER_ISSUER for _, issuer in missing_certificates(store, services))
 
 
-def judge_serving(
+def check_app_serving(
     store: Store, services: Sequence[objects.Service], faults: Collection[PlannerFault], confirmed: Collection[str]
 ) -> CheckServingReply:
     """`confirmed` has the ids of the nodes that have applied the app. One host that lags or fails is only a warning."""
@@ -63,11 +63,11 @@ def judge_serving(
     if reply.errors:
         reply.state = CheckServingReply.STATE_FAILED
     elif any(map(needs_other_hosts, services)):
-        _judge_hosts(store, services, confirmed, reply)
+        _check_hosts(store, services, confirmed, reply)
     return reply
 
 
-def _judge_hosts(
+def _check_hosts(
     store: Store, services: Sequence[objects.Service], confirmed: Collection[str], reply: CheckServingReply
 ) -> None:
     routed = any(map(has_routes, services))

@@ -20,7 +20,7 @@ SENDS_WAITING_MAX = 64
 TURN_WAIT_S_MAX = 5.0  # who waited so long is told to look elsewhere
 DIGESTS_ASKED_MAX = 1_000
 TASK_NEWS_S_MAX = 5.0  # a host may have heard of its task before this one
-TASK_LOOK_S = 0.1
+TASK_POLL_S = 0.1
 
 
 class Bandwidth:
@@ -84,7 +84,7 @@ class BlobSending:
         while not self._may_read(reader, files):
             if trio.current_time() >= news_by_s:
                 raise Refused("these are files of a project, and no task of the calling host mounts them", Kind.DENIED)
-            await trio.sleep(TASK_LOOK_S)
+            await trio.sleep(TASK_POLL_S)
 
     @contextlib.asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:

@@ -14,9 +14,9 @@ from daemon.state.images import (
     Importer,
     image_named,
     images_in_use,
+    project_file_digests,
     scope_of,
     scopes_for,
-    shipped_digests,
     unneeded,
 )
 from daemon.state.tenants import tenant_of
@@ -169,7 +169,7 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
         {
             f"{service.app}/{service.meta.name}"
             for service in store.table(objects.Service)
-            if image.manifest_digest in (service.image_digest, *shipped_digests(service.spec.container))
+            if image.manifest_digest in (service.image_digest, *project_file_digests(service.spec.container))
             and not service.removing
             and scope_of(image) in scopes_for(store, service)
         }

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 CHECKS_AT_ONCE_MAX = 4  # of one tenant
 CHECK_S_MAX = 120.0  # of one image
 AGAIN_S, AGAIN_AFTER_FAILURE_S = 86_400.0, 3_600.0  # for the alert
-LOOK_S = 600.0
+POLL_INTERVAL_S = 600.0
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ class ImageUpdates:
         self.of_services: dict[str, ImageUpdate] = {}
 
     def loop(self) -> Loop:
-        return Loop("image updates", LOOK_S, self._work, wakes=changes_to("services"), settle_s=5)
+        return Loop("image updates", POLL_INTERVAL_S, self._work, wakes=changes_to("services"), settle_s=5)
 
     async def check(self, services: Iterable[objects.Service], limited: bool) -> list[ImageUpdate]:
         """One result for each image. `limited`: the caller is not an admin."""

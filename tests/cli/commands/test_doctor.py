@@ -10,7 +10,7 @@ import pytest
 from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
 from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.host.vulnerabilities import known_holes
 from net.neighbours.programs import Program
 from proto import control_pb2 as control
@@ -126,7 +126,7 @@ def test_metrics_are_printed_as_they_come(server: ControlServer, fairway: Fairwa
 def test_check_names_other_programs_and_init_and_join_say_what_needs_care(
     server: ControlServer, fairway: Fairway
 ) -> None:
-    seen = Neighbours(programs={program: ["it"] for program in Program}, overlay_port_owner="the kernel")
+    seen = OtherPrograms(programs={program: ["it"] for program in Program}, overlay_port_owner="the kernel")
     server.on("CheckHost", doctor.DoctorReply(findings=neighbour_findings(seen, ["ufw"], member=False)))
     server.on("Initialise", control.InitialiseReply())
     server.on("Join", control.JoinClusterReply())

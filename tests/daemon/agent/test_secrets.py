@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from daemon.agent import secrets
-from daemon.agent.secrets import FileAgent
+from daemon.agent.secrets import SecretAgent
 from daemon.agent.session.connection import Leader
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.host.view import HostView
@@ -76,7 +76,7 @@ class Voters:
         return found
 
 
-def agent(folder: Path, voters: Voters, monkeypatch: pytest.MonkeyPatch, view: HostView | None = None) -> FileAgent:
+def agent(folder: Path, voters: Voters, monkeypatch: pytest.MonkeyPatch, view: HostView | None = None) -> SecretAgent:
     class Stub:
         def __init__(self, node_id: str) -> None:
             self.node_id = node_id
@@ -93,7 +93,7 @@ def agent(folder: Path, voters: Voters, monkeypatch: pytest.MonkeyPatch, view: H
         return voters.answer(voter)
 
     monkeypatch.setattr(secrets, "call", call)
-    return FileAgent(MemoryFiles(folder / "secrets"), view or HostView(), Peers(), lambda: VOTERS, None)  # type: ignore[arg-type]
+    return SecretAgent(MemoryFiles(folder / "secrets"), view or HostView(), Peers(), lambda: VOTERS, None)  # type: ignore[arg-type]
 
 
 def failed(code: grpc.StatusCode, words: str) -> grpc.aio.AioRpcError:
@@ -146,7 +146,7 @@ async def test_a_host_with_the_key_asks_itself_first(folder: Path) -> None:
         assert task_id == "task"
         return reply(a=b"secret", b=b"text")
 
-    made = FileAgent(MemoryFiles(folder / "secrets"), HostView(), None, list, own)  # type: ignore[arg-type]
+    made = SecretAgent(MemoryFiles(folder / "secrets"), HostView(), None, list, own)  # type: ignore[arg-type]
     (secret, _) = await made.prepare(task(), folder / "task")
     assert secret.source.read_bytes() == b"secret"
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
-from daemon.agent.session.transport import OwnLine
+from daemon.agent.session.transport import LocalTransport
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.node.rpc import heartbeats
@@ -25,7 +25,7 @@ from tests.daemon.cluster_model import ClusterModel
 NODE = "node-host-1"
 
 
-class Path(OwnLine):
+class Path(LocalTransport):
     """A line whose stream and datagrams can be cut, each by itself."""
 
     def __init__(self, world: World) -> None:

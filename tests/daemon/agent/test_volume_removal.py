@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.volumes.removal import VolumeRemover
 from daemon.leader.reports.plan import plan_reports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
@@ -82,7 +82,7 @@ def test_a_host_is_believed_only_about_volumes_of_its_own_that_are_to_go() -> No
 def test_a_host_deletes_what_the_cluster_says_and_leaves_what_only_vanishes(tmp_path: Path) -> None:
     async def body() -> None:
         volumes, view, reports = LocalVolumes(tmp_path), HostView(), Reports()
-        agent = VolumeAgent(volumes, view, reports)
+        agent = VolumeRemover(volumes, view, reports)
         for name in ("kept", "gone"):
             await volumes.ensure(name, "shop", name)
         async with trio.open_nursery() as nursery:

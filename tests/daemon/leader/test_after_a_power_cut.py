@@ -57,9 +57,9 @@ class PowerCut:
 
     def judge(self, first: bool = True) -> None:
         now_s = self.seconds
-        signs = self.model.heard({f"node-{host}": now_s for host in self.up}, now_s, first)
+        signals = self.model.heard({f"node-{host}": now_s for host in self.up}, now_s, first)
         builder = transaction_of(
-            plan_liveness, Draft(self.model.store, self.model.now_unix_ms, str), signs, LIMITS, now_s
+            plan_liveness, Draft(self.model.store, self.model.now_unix_ms, str), signals, LIMITS, now_s
         )
         if len(builder):
             self.model.apply(builder)

@@ -122,7 +122,7 @@ def test_a_call_waits_for_a_silent_host(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(become, then, 1)
             try:
-                return await voter.pass_on("n", "ListProcesses", None, **options), trio.current_time()
+                return await voter.forward_to("n", "ListProcesses", None, **options), trio.current_time()
             except Refused as refused:
                 return refused.message, trio.current_time()
 

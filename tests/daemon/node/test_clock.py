@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from daemon.leader.liveness.plan import Limits, Signs, plan_liveness
-from daemon.node.clock import WakingTime
+from daemon.leader.liveness.plan import Limits, LivenessSignals, plan_liveness
+from daemon.node.clock import ProcessClock
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
@@ -22,21 +22,21 @@ class Clock:
 
 def test_a_leader_that_slept_takes_nobody_down_and_one_that_ran_does() -> None:
     clock, model = Clock(), ClusterModel(3)
-    time = WakingTime(clock)
+    time = ProcessClock(clock)
     started_s = time.now()
     heard = {node.meta.id: started_s for node in model.store.table(objects.Node)}
-    signs = Signs(heard, started_s, unanswered_s=dict.fromkeys(heard, started_s + 0.1))
+    signals = LivenessSignals(heard, started_s, unanswered_s=dict.fromkeys(heard, started_s + 0.1))
     clock.now_s += 60  # reports have come meanwhile, and are read after this
-    assert not len(transaction_of(plan_liveness, Draft(model.store, 0, str), signs, LIMITS, time.now()))
+    assert not len(transaction_of(plan_liveness, Draft(model.store, 0, str), signals, LIMITS, time.now()))
     for _ in range(3):
         clock.now_s += 1
         time.now()
-    assert len(transaction_of(plan_liveness, Draft(model.store, 0, str), signs, LIMITS, time.now())) == 3
+    assert len(transaction_of(plan_liveness, Draft(model.store, 0, str), signals, LIMITS, time.now())) == 3
 
 
 def test_a_gap_longer_than_a_tick_counts_for_half_of_one() -> None:
     clock = Clock()
-    time = WakingTime(clock)
+    time = ProcessClock(clock)
     clock.now_s += 1
     assert time.now() == 1001
     clock.now_s += 1.5

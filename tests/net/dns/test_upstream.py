@@ -326,7 +326,7 @@ def test_the_hosts_resolv_conf_is_followed(tmp_path: Path) -> None:
             await nursery.start(upstream.run)
             await trio.testing.wait_all_tasks_blocked()
             file.write_text("nameserver 192.0.2.2\n")
-            clock.jump(2 * beat.CALM_S)
+            clock.jump(2 * beat.IDLE_INTERVAL_S)
             while upstream.servers() != ("192.0.2.2",):
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

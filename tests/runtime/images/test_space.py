@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from daemon.agent.garbage import agent as collecting
-from daemon.agent.garbage.agent import Collector
+from daemon.agent.garbage.agent import GarbageCollector
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
@@ -154,8 +154,8 @@ class Tasks:
 def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
     small: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collecting, "LOOK_S", 0.1)
-    monkeypatch.setattr(collecting, "FRUITLESS_S", 0.2)
+    monkeypatch.setattr(collecting, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(collecting, "NO_PROGRESS_WAIT_S", 0.2)
     monkeypatch.setattr("daemon.agent.garbage.plan.PRESSURE_UNUSED_MS_MIN", 0)
     folder = small.folder
     settings = RuntimeSettings(folder / "c.sock", folder / "runc", tmp_path / "logs", tmp_path / "run")
@@ -191,7 +191,7 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
         metrics = Registry()
         volumes = LocalVolumes(config.storage.volumes_folder)
         clock = [1_000]
-        collector = Collector(
+        collector = GarbageCollector(
             config, "own", System(config), runtime, view, volumes, images, reports, Tasks(), metrics, lambda: clock[0]
         )  # type: ignore[arg-type]
 

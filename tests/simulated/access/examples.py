@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.network.ingress import validation
 from daemon.network.ingress.plan import ProxyView
 from daemon.network.ingress.traffic import Traffic
@@ -182,7 +182,7 @@ def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    async def pass_on(_self: object, _node: str, method: str, asked: Any, *_: object, **__: object) -> Any:
+    async def forward_to(_self: object, _node: str, method: str, asked: Any, *_: object, **__: object) -> Any:
         passed_on.append(await asked() if callable(asked) else asked)
         if method == "ReadUsage":
             return ReadUsageReply(tasks=[{"task_id": each, "processes": 1} for each in asked.task_ids])
@@ -206,11 +206,11 @@ def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
     monkeypatch.setattr(simulation, "_refuse_network", unknown)
     monkeypatch.setattr(SimulatedNetwork, "observe_path", AsyncMock(return_value=PathObservation()))
-    monkeypatch.setattr(HostDoctor, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
+    monkeypatch.setattr(DoctorAgent, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
     monkeypatch.setattr(validation, "refusal", refusal)
     monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
     monkeypatch.setattr(Traffic, "read", read_traffic)
-    monkeypatch.setattr(VoterContext, "pass_on", pass_on)
+    monkeypatch.setattr(VoterContext, "forward_to", forward_to)
     return passed_on
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cli.failure import EXIT_USAGE
-from daemon.network.ingress.certificates.controller import IngressKeeper
+from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.node.config.sections import BackupConfig, JoinConfig
 from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of
@@ -220,7 +220,7 @@ def test_it_orders_no_certificate(world: World, monkeypatch: pytest.MonkeyPatch)
         asked.append(arguments)
         raise Refused("the server is down")
 
-    monkeypatch.setattr(IngressKeeper, "_with_acme", lambda _, work: work(SimpleNamespace(order=order)))
+    monkeypatch.setattr(CertificateController, "_with_acme", lambda _, work: work(SimpleNamespace(order=order)))
     world["prod"].load_image()
     world["prod"].fairway("issuer", "create", "acme", "--directory", "https://acme.example/dir")
     drill = rehearse(world)

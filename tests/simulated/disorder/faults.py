@@ -34,7 +34,7 @@ WEIGHTS = {
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 20.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
-CALM_S = (0.2, 3.5)
+IDLE_INTERVAL_S = (0.2, 3.5)
 AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
 CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow
@@ -65,7 +65,7 @@ class Faults:
         return not self._held
 
     def _rest(self) -> None:
-        self._later(self._choose.uniform(*CALM_S), self._aim)
+        self._later(self._choose.uniform(*IDLE_INTERVAL_S), self._aim)
 
     def _aim(self) -> None:
         self._due = number = self.counts.total() + 1

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Differences = Callable[[stored.Stored, Mapping[str, Sight]], list[str]]
 CONVERGENCE_S_MAX = 120.0
-LOOK_S_MIN, LOOK_S_MAX = 0.1, 2.0
+LOOK_S_MIN, POLL_INTERVAL_S_MAX = 0.1, 2.0
 SHOWN_MAX = 10
 
 
@@ -26,7 +26,7 @@ def converge(record: Record, differences: Differences | None = None) -> None:
         return
     while (found := _look(record, differences)) and record.now_s < deadline_s:
         cluster.sleep(pause_s)
-        pause_s = min(pause_s * 2, LOOK_S_MAX)
+        pause_s = min(pause_s * 2, POLL_INTERVAL_S_MAX)
     record.check(Rule.CONVERGENCE, not found, f"after {CONVERGENCE_S_MAX:g} s: {'; '.join(found[:SHOWN_MAX])}")
     cluster.sleep(0)
 

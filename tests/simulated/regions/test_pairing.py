@@ -79,14 +79,14 @@ def test_refusals_store_nothing_and_leave_the_token_usable(make_world: Callable[
 
 
 def test_pairing_ends_by_itself_after_a_lost_reply_and_a_restart(two: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    eu, us, pair = two["eu"], two["us"], exchange.Exchange._pair
+    eu, us, pair = two["eu"], two["us"], exchange.RegionController._pair
 
     async def lose_the_reply(*arguments: Any) -> None:
         await pair(*arguments)
         two.cut_off("us")
         raise Refused("never heard", Kind.UNAVAILABLE)
 
-    monkeypatch.setattr(exchange.Exchange, "_pair", lose_the_reply)
+    monkeypatch.setattr(exchange.RegionController, "_pair", lose_the_reply)
     assert "keeps trying" in refusal(us, "join", invite(eu))
     assert "has not confirmed the pairing" in us.fairway("doctor", ok=False).stdout
     two.go_dark("us")

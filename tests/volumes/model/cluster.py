@@ -16,7 +16,7 @@ import trio
 from daemon.agent.volumes import agent as keeper
 from daemon.agent.volumes import presence, primary, replication, role
 from daemon.leader.distribution.host_state import HostStates
-from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.node.errors import Refused
@@ -49,7 +49,7 @@ _QUICK = {
     role: "RETRY_S",
     keeper: "RETRY_S",
     presence: "RETRY_S SEARCH_S",
-    primary: "LOOK_S",
+    primary: "POLL_INTERVAL_S",
     replication: "BACK_OFF_S",
 }
 Files = dict[str, str]  # name -> content
@@ -75,7 +75,7 @@ class VolumeCluster(ClusterModel):
 
     def _elect(self) -> None:
         """Makes anew what a leader keeps for one time in office."""
-        self.agenda = Agenda(self.store, slice_weight_max=math.inf)
+        self.work_queue = WorkQueue(self.store, slice_weight_max=math.inf)
         self._leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self._last_heard_s)
 
     async def commit(self, plan) -> None:

@@ -14,14 +14,14 @@ import trio
 from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import Need, Observer
 from daemon.agent.reports import Reports
-from daemon.agent.volumes.agent import VolumeKeeper
+from daemon.agent.volumes.agent import HostVolumes
 from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.lease_renewal import RenewalThread
 from daemon.agent.volumes.leases import LeasePlan
 from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.promises import Promises
-from daemon.agent.volumes.removal import VolumeAgent
+from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import Host
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
@@ -111,11 +111,11 @@ class Machine:
         disks = Disks(self._config, holds, self.reports)
         host = Host(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
         host.promises = Promises(-math.inf)
-        keeper = VolumeKeeper(host, lambda: None, RenewalThread())
+        keeper = HostVolumes(host, lambda: None, RenewalThread())
         self.renewer = keeper.renewer = _Renewer(holds)
         self._presence, remover = (
             Presence(host, self._plain, keeper.open),
-            VolumeAgent(self._plain, self.view, self.reports),
+            VolumeRemover(self._plain, self.view, self.reports),
         )
         self.serving = VolumeServing(host, self._presence)
         self.imports = VolumeImports(self._plain, self.view, self.serving)

@@ -18,13 +18,13 @@ from proto.audit_pb2 import AuditRecord
 from proto.process import clock
 from raft.store import ChangeBatch
 
-LOOK_S = 60.0
+POLL_INTERVAL_S = 60.0
 DELETED_TOGETHER_MAX = 1_000
 CLOCK_JUMP_S_MIN = 3_600.0
 EXPIRY_PAUSE_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
 
 
-class Retention:
+class RetentionController:
     def __init__(self, voter: VoterContext, index: AuditIndex) -> None:
         self._voter = voter
         self._index = index
@@ -32,7 +32,7 @@ class Retention:
         self._expires_from_s = -math.inf
 
     def loop(self) -> Loop:
-        return Loop("audit retention", LOOK_S, self._trim, wakes=self._may_be_exceeded, settle_s=1.0)
+        return Loop("audit retention", POLL_INTERVAL_S, self._trim, wakes=self._may_be_exceeded, settle_s=1.0)
 
     def _may_be_exceeded(self, batch: ChangeBatch) -> bool:
         tables = {change.table for change in batch.changes}

@@ -28,18 +28,18 @@ EVERY_MS = 5_000
 
 def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[objects.Node]:
     """Those that have been in trouble for long enough, the longest first; none where more than half of all are."""
-    in_trouble = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
-    if 2 * len(in_trouble) > len(nodes):
+    is_under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
+    if 2 * len(is_under_pressure) > len(nodes):
         return []
     found = []
-    for node in in_trouble:
+    for node in is_under_pressure:
         since_unix_ms = left_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
             found.append((since_unix_ms, node.meta.name, node))
     return [node for _, _, node in sorted(found, key=lambda one: one[:2])]
 
 
-def plan_relief(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
+def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
     """Begins the next move away from such a host, if it is time and there is one."""
     draft.boundary = boundary
     nodes = draft.store.table(objects.Node).by_id()

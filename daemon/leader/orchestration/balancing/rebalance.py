@@ -22,7 +22,7 @@ from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbe
 from daemon.leader.orchestration.placement.ranking import spread_keys
 from daemon.leader.orchestration.services.rollout import tracked
 from daemon.state.budget import bounded, standing_of, stops_first
-from daemon.state.companions import owner_name, shared_words, shares, sharing_services
+from daemon.state.companions import format_shared, owner_name, shares, sharing_services
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
 from daemon.state.migration import READY_MS_MAX, begin_move, moves, wanted_at_all
@@ -60,12 +60,12 @@ def left_alone(draft: Draft, service: objects.Service, nodes: Mapping[str, objec
     if is_job(spec) or follows_hosts(spec):
         return "its tasks run to their end" if is_job(spec) else "it has one task on each host"
     if shares(spec):
-        return f"its tasks are where those of {owner_name(spec)} are, whose {shared_words(spec)} they share"
+        return f"its tasks are where those of {owner_name(spec)} are, whose {format_shared(spec)} they share"
     if stops_first(spec) or data_mounts(spec) or any(task.status.keeps_data for task in tasks if wanted(task)):
         return "its tasks keep data in volumes, or are the only ones of their slots"
     for other in sharing_services(draft, service):
         if _needs_more_than_any_host(other.spec):
-            return f"the tasks of {other.meta.name}, which share its {shared_words(other.spec)}, may not fit elsewhere"
+            return f"the tasks of {other.meta.name}, which share its {format_shared(other.spec)}, may not fit elsewhere"
     if spec.resources.devices:
         return "its tasks hold devices of their hosts"
     if spec.update.order == objects.UPDATE_ORDER_STOP_FIRST:
@@ -215,9 +215,9 @@ class Balance:
     def _move(self, task: objects.Task, ranked: Ranked) -> Move:
         level, _, source, target = ranked
         hosts = self._scheduler.hosts
-        return Move(task, hosts.nodes[source], hosts.nodes[target], self._words(task, level, source, target))
+        return Move(task, hosts.nodes[source], hosts.nodes[target], self._message(task, level, source, target))
 
-    def _words(self, task: objects.Task, level: int, source: int, target: int) -> str:
+    def _message(self, task: objects.Task, level: int, source: int, target: int) -> str:
         own, hosts = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts
         old, new = hosts.nodes[source].meta.name, hosts.nodes[target].meta.name
         levels = [
@@ -298,7 +298,7 @@ class Round:
 
 
 @dataclass(frozen=True)
-class Look:
+class RebalanceResult:
     """`again_unix_ms`: a look before that is of no use. `round`: where the next one goes on."""
 
     again_unix_ms: int
@@ -310,18 +310,18 @@ def plan_rebalancing(
     round_: Round,
     out_of_time: OutOfTime,
     boundary: RoundFaultBoundary = NO_BOUNDARY,
-) -> Look:
+) -> RebalanceResult:
     """Begins the next move if it is time; ends what was asked for when a whole round has found nothing to move.
     `out_of_time`: the rest is for the next look."""
     draft.boundary = boundary
     draft.needs(WORKLOADS_LEVEL)
     for cluster in draft.store.table(objects.Cluster):
         if wanted_at_all(cluster):
-            return Look(*_look(draft, cluster, round_, out_of_time, boundary.end_round))
-    return Look(draft.now_unix_ms, Round())
+            return RebalanceResult(*_poll(draft, cluster, round_, out_of_time, boundary.end_round))
+    return RebalanceResult(draft.now_unix_ms, Round())
 
 
-def _look(
+def _poll(
     draft: Draft, cluster: objects.Cluster, round_: Round, out_of_time: OutOfTime, end_round: Callable[[], None]
 ) -> tuple[int, Round]:
     now, state = draft.now_unix_ms, cluster.rebalancing

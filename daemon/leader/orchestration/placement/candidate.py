@@ -8,7 +8,7 @@ from daemon.leader.orchestration.placement.message_size import hosts_without_roo
 from daemon.leader.orchestration.placement.scheduler import Barred, Candidate
 from daemon.node.errors import Refused
 from daemon.state.claims import needs_claim, why_closed
-from daemon.state.companions import shared_words, shares, to_join
+from daemon.state.companions import format_shared, shares, to_join
 from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
@@ -100,7 +100,7 @@ def candidate_of(
             where, here = (nodes[each].meta.name if each in nodes else "" for each in (volume.node_id, owner.node_id))
             return (
                 f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
-                f"{shared_words(spec_of(task))} it shares, on {here}"
+                f"{format_shared(spec_of(task))} it shares, on {here}"
             )
     return Candidate(
         task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, task, volumes, nodes, owner.node_id)

@@ -19,7 +19,7 @@ from daemon.node.host.conditions import BARRING, barring
 from daemon.state import constraints
 from daemon.state.host_listeners import listens
 from daemon.state.leases import HostPort, port_text
-from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words, pool_refusal
+from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Obstacles, Refusal, is_words, pool_refusal
 from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Asker, asks, refused_on
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import host_refusal, name_for
@@ -164,7 +164,7 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
     yield Filter(Refusal("address", *_has("no address left for another task"), remedy), full, room=True)
 
 
-def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Hindrances]:
+def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
     """One sentence for all hosts, each by the first filter that refuses it: "no host fits: host-1 is cordoned; 7 hosts
     have less than ...". With what of it planners act on."""
     if not hosts.count:

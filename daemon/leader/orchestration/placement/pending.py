@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from daemon.leader.orchestration.placement.priority import Precedences, Unit
 from daemon.state.draft import Draft
-from daemon.state.pending_reasons import Hindrances
+from daemon.state.pending_reasons import Obstacles
 from daemon.state.tasks import age_key, pending
 from proto.objects_pb2 import Task
 from raft.derived import SortedRows
@@ -23,7 +23,7 @@ class Waiting(NamedTuple):
     not_before_unix_ms: int
     slot: int
     version: tuple[int, str, str] | None  # generation, image and zone; None where it takes over from another task
-    reason: tuple[str, Hindrances]
+    reason: tuple[str, Obstacles]
 
     @classmethod
     def of(cls, task: Task) -> Waiting:

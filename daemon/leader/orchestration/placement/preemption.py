@@ -352,7 +352,7 @@ class _There:
     def on(self, host: int) -> Sequence[Held]:
         known = self._held.get(host)
         if known is None:
-            known = self._held[host] = [self._look(task) for task in self._tasks.get(host, ())]
+            known = self._held[host] = [self._poll(task) for task in self._tasks.get(host, ())]
         return known
 
     def set_priority(self, task: objects.Task, priority: int) -> None:
@@ -374,7 +374,7 @@ class _There:
 
         return total(self._cpu[chosen]), total(self._memory[chosen]), total(np.ones_like(rows))
 
-    def _look(self, task: objects.Task) -> Held:
+    def _poll(self, task: objects.Task) -> Held:
         precedence, spec = self._precedences.of(task), spec_of(task)
         tied = named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec)
         dear = precedence.group or tied

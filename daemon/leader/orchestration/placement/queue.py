@@ -24,7 +24,7 @@ from daemon.state.companions import sharing_services
 from daemon.state.dependencies import begun_versions, held_back
 from daemon.state.draft import WHOLE_BYTES_MAX, Draft
 from daemon.state.migration import moves
-from daemon.state.pending_reasons import Hindrances
+from daemon.state.pending_reasons import Obstacles
 from daemon.state.services import takes_tasks
 from daemon.state.task_spec import size_with_spec, spec_of
 from daemon.state.task_steps import stop_task
@@ -117,7 +117,7 @@ class Attempt:
     placed: list[tuple[Candidate, objects.Node, objects.Lease, str]] = field(default_factory=list)
     rooms: list[Room] = field(default_factory=list)
     reasons: dict[str, str] = field(default_factory=dict)
-    hindrances: Hindrances = ()  # what of the reasons planners act on
+    hindrances: Obstacles = ()  # what of the reasons planners act on
     devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
 
     def into(self, draft: Draft, precedences: Precedences) -> bool:
@@ -154,7 +154,7 @@ class Turns:
         self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         # By version of a service: when a task was refused, and why. So are its others, until something is placed.
-        self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
+        self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
 

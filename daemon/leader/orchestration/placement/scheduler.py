@@ -33,12 +33,12 @@ from daemon.leader.orchestration.placement.filters import (
 from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
 from daemon.leader.orchestration.placement.ranking import Board
-from daemon.leader.orchestration.placement.task_locations import Whereabouts
+from daemon.leader.orchestration.placement.task_locations import TaskLocations
 from daemon.node.errors import Refused
 from daemon.node.host.conditions import DISK
 from daemon.state import constraints
 from daemon.state.leases import HostPort, host_ports
-from daemon.state.pending_reasons import Hindrances, Refusal
+from daemon.state.pending_reasons import Obstacles, Refusal
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
@@ -72,7 +72,7 @@ class Placement:
 
     node: objects.Node | None
     reason: str = ""
-    hindrances: Hindrances = ()
+    hindrances: Obstacles = ()
 
 
 @dataclass(frozen=True)
@@ -107,8 +107,8 @@ class Scheduler:
         self._log: list[int] = []  # the host of each task that was placed
         self._placed: list[objects.Task] = []  # these tasks
         self._boards: dict[tuple[object, ...], Board] = {}
-        self._said: dict[tuple[object, ...], tuple[int, tuple[str, Hindrances]]] = {}
-        self._where = Whereabouts(self.hosts, self._boards.clear)
+        self._said: dict[tuple[object, ...], tuple[int, tuple[str, Obstacles]]] = {}
+        self._where = TaskLocations(self.hosts, self._boards.clear)
         for task in tasks:
             self._count(task)
 
@@ -352,7 +352,7 @@ class Scheduler:
             )
         return host
 
-    def _explain(self, candidate: Candidate, tied: int | None, fixed: Fixed) -> tuple[str, Hindrances]:
+    def _explain(self, candidate: Candidate, tied: int | None, fixed: Fixed) -> tuple[str, Obstacles]:
         task = candidate.task
         if tied is not None:
             name = self.hosts.nodes[tied].meta.name

@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 Name = tuple[str, str, str]  # tenant, app, service
 
 
-class Whereabouts:
+class TaskLocations:
     """`outdated` is called when rules that were given out know a service by another id, or as one without tasks."""
 
     def __init__(self, hosts: Hosts, outdated: Callable[[], None]) -> None:

@@ -32,7 +32,7 @@ TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
 EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether a copy can take over
 
 
-class Surroundings:
+class VolumeContext:
     """The cluster at one moment, shared by the checks of all volumes. `takeovers`: by volume id, why no copy could
     take over when that was last examined, the oldest answer first; the caller keeps it from one look to the next."""
 
@@ -77,7 +77,7 @@ class Surroundings:
         return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
 
 
-def problems_of(volume: Volume, around: Surroundings) -> list[VolumeProblem]:
+def problems_of(volume: Volume, around: VolumeContext) -> list[VolumeProblem]:
     """At most one of each kind, the worst first; none for a sound volume."""
     if volume.removing:
         return []
@@ -105,7 +105,7 @@ def _has(volume: Volume, kind: str) -> bool:
     return any(each.kind == kind for each in volume.problems)
 
 
-def _failures(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if volume.problem:
         yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
     if volume.grow_problem:
@@ -117,7 +117,7 @@ def _failures(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
 
 
-def _space(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     home = around.nodes.get(volume.node_id)
     if home is None or claims.is_lost(volume):
         return
@@ -140,7 +140,7 @@ def _space(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
             )
 
 
-def _copies(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     whole, wanted = claims.whole_copies(volume), volume.storage.copies
     if not wanted or not volume.created:
         return
@@ -161,7 +161,7 @@ def _copies(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
         )
 
 
-def _takeover(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _takeover(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if not volume.storage.copies or not claims.whole_copies(volume):
         return
     if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
@@ -173,7 +173,7 @@ def _takeover(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="no-takeover", level=level, message=f"no copy can take over: {why}")
 
 
-def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
+def _why_no_takeover(volume: Volume, around: VolumeContext) -> str:
     """Why the volume would not fail over if its host were lost now; empty if it would."""
     group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
@@ -185,18 +185,18 @@ def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
     return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
 
 
-def _fence(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _fence(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if (task := around.fence_kills.get(volume.meta.id)) is not None:
         yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
 
 
-def _unused(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if found := around.unused.get(volume.meta.id):
         yield unused_data.problem_of(volume, found)
 
 
-# What a new one finds must also be among `Surroundings.suspects`.
-_CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] = (
+# What a new one finds must also be among `VolumeContext.suspects`.
+_CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] = (
     _failures,
     _space,
     _copies,

@@ -34,12 +34,14 @@ def _scraped(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
 
 
 @dataclass(frozen=True)
-class Look:
+class CanaryVerdict:
     state: objects.CheckState.ValueType
     message: str  # in words
 
 
-def look_at(service: objects.Service, tasks: Sequence[objects.Task], loads: Mapping[str, TaskLoad]) -> Look:
+def evaluate_canary(
+    service: objects.Service, tasks: Sequence[objects.Task], loads: Mapping[str, TaskLoad]
+) -> CanaryVerdict:
     """What the new tasks of a service say now; `loads` by task."""
     check = service.spec.rollout.check
     fresh = [task for task in tasks if serving(task) and task.generation == service.generation]
@@ -51,18 +53,22 @@ def look_at(service: objects.Service, tasks: Sequence[objects.Task], loads: Mapp
     if not check.HasField("of"):
         average, most = sum(values) / len(values), check.max_millionths / MILLION
         words = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
-        return Look(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, words)
+        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, words)
     wholes = [value for load in known if (value := value_in(load, check.of)) is not None]
     if len(wholes) < len(fresh):
         return _unknown(known, check.of, f"{check.of.name} is known of {len(wholes)} of {len(fresh)} new tasks")
     if sum(wholes) <= 0:
-        return Look(objects.CHECK_STATE_UNSPECIFIED, f"{check.of.name} of the new tasks is 0: they have nothing to do")
+        return CanaryVerdict(
+            objects.CHECK_STATE_UNSPECIFIED, f"{check.of.name} of the new tasks is 0: they have nothing to do"
+        )
     share = sum(values) / sum(wholes)
     words = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
     words += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
-    return Look(objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, words)
+    return CanaryVerdict(
+        objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, words
+    )
 
 
-def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, words: str) -> Look:
+def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, words: str) -> CanaryVerdict:
     problem = next((found for load in known if (found := problem_in(load, metric))), "")
-    return Look(objects.CHECK_STATE_UNSPECIFIED, words + (f": {problem}" if problem else ""))
+    return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, words + (f": {problem}" if problem else ""))

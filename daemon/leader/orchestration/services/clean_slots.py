@@ -51,7 +51,7 @@ class Sorted(Generic[R]):
     calm: dict[int, R] = field(default_factory=dict)
     others: set[int] = field(default_factory=set)
 
-    def stir(self, slots: Iterable[int]) -> None:
+    def mark_dirty(self, slots: Iterable[int]) -> None:
         for slot in slots:
             self.calm.pop(slot, None)
             self.others.add(slot)
@@ -68,7 +68,7 @@ class _ByTasks(Generic[R]):
     def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
         for task in (before, after) if self._services else ():
             if task is not None and (known := self._services.get(task.service_id)) is not None:
-                known.stir([task.slot])
+                known.mark_dirty([task.slot])
                 if not known.calm:
                     del self._services[task.service_id]
 
@@ -92,13 +92,13 @@ def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
     to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
     in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
-    stirred, doubtful = [], []
+    dirty, doubtful = [], []
     for slot, each in found.calm.items():
         if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
-            stirred.append(slot)
+            dirty.append(slot)
         elif each.constrained or each.node_id in in_pools:
             doubtful.append(each.task)
-    found.stir([*stirred, *(task.slot for task, _ in misplaced(doubtful, nodes))])
+    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced(doubtful, nodes))])
     return found
 
 
@@ -108,7 +108,7 @@ def sort_job(draft: Draft, service: objects.Service) -> Sorted[Completed] | None
         return None
     if (found := _sorted(draft, service, _completed)) is not None:
         latest, kept = service.run_count, {run.number for run in service.runs}
-        found.stir([slot for slot, each in found.calm.items() if each.run != latest or not each.runs <= kept])
+        found.mark_dirty([slot for slot, each in found.calm.items() if each.run != latest or not each.runs <= kept])
     return found
 
 
@@ -124,7 +124,7 @@ def _sorted(
     if len(table.ids_by("service", service.meta.id)) < TASKS_MIN:
         return None
     found: Sorted[R] = table.derived(_ByTasks, judge).of(table, service.meta.id)
-    found.stir(changed_slots(draft, service.meta.id))
+    found.mark_dirty(changed_slots(draft, service.meta.id))
     return found
 
 

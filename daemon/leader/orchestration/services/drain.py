@@ -15,7 +15,7 @@ from daemon.state.budget import may_disrupt
 from daemon.state.cordons import comes_back, cordons_of
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
-from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
+from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Obstacles, hindered_by
 from daemon.state.services import follows_hosts
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_and_follow, stop_task
@@ -110,7 +110,7 @@ def waits_for_data(task: objects.Task, node: objects.Node) -> bool:
     return bool(named_volumes(spec_of(task))) or (comes_back(node) and has_local_data(task))
 
 
-def lasting_hindrances(task: objects.Task) -> Hindrances:
+def lasting_obstacles(task: objects.Task) -> Obstacles:
     """Its successor may wait for a host without the port that it publishes, with devices left, or with fewer tasks of
     its service: as long as the others run, there is none."""
     return [
@@ -126,4 +126,4 @@ def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     refused = any(other.status.message and not other.attempt for other in waiting)
     if refused and any(each.allow_downtime for each in cordons_of(node)):
         return True
-    return any(hindered_by(other, reason) for other in waiting for reason in lasting_hindrances(task))
+    return any(hindered_by(other, reason) for other in waiting for reason in lasting_obstacles(task))

@@ -35,12 +35,12 @@ from daemon.leader.orchestration.services.companions import (
 from daemon.leader.orchestration.services.drain import waits_for_data
 from daemon.leader.orchestration.services.rollout import (
     Counts,
-    Course,
+    RolloutLimits,
     advance,
     begin_rollout,
-    course_of,
     end_split,
-    judge,
+    handle_failures,
+    limits_of_rollout,
     tell_waiting,
     tracked,
     waits_for_others,
@@ -98,14 +98,14 @@ class Slots:
     failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
     stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
     gaps: set[int] = field(default_factory=set)  # slots that wait for that
-    course: Course = field(default_factory=lambda: course_of(objects.Service(), 0))
+    course: RolloutLimits = field(default_factory=lambda: limits_of_rollout(objects.Service(), 0))
     kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
     has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that is to move -> why, in words
     keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
     rest: Sorted[Serving] = field(default_factory=Sorted)  # its calm slots are in none of the above
-    calm_fresh: int = 0  # of those, with the newest version
+    clean_fresh: int = 0  # of those, with the newest version
 
     @property
     def both_sides(self) -> bool:
@@ -131,10 +131,10 @@ class Slots:
     def at_limit(self) -> bool:
         """No further slot is to have the new version as yet."""
         fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
-        return self.stands_still or self.calm_fresh + sum(fresh) >= self.course.limit
+        return self.stands_still or self.clean_fresh + sum(fresh) >= self.course.limit
 
     @cached_property
-    def calm_pattern(self) -> list[objects.Task]:
+    def clean_pattern(self) -> list[objects.Task]:
         """The oldest task of an older version in a calm slot, if there is one."""
         old = (each.task for each in self.rest.calm.values() if each.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
@@ -158,24 +158,24 @@ def plan_service(
         service = draft.edit(service)
         held = waits_for_others(draft, service)
     if rest is not None:
-        rest.stir(changed_slots(draft, service.meta.id))
+        rest.mark_dirty(changed_slots(draft, service.meta.id))
     slots = _observe(draft, service, planned, rest or Sorted())
     slots.held_back = held
     slots.misfits = misfits(slots.tasks, nodes)
     hosts = nodes if only is None or not follows_hosts(service.spec) else hosts_of_slots(draft.store, only, nodes)
     calm = slots.rest.calm
     filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in calm.values())])
-    _stir(draft, slots, [slot for slot in calm if slot not in filled])
+    _mark_dirty(draft, slots, [slot for slot in calm if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
     remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
     if away:
         filled = set(filled) - away
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
-    slots.course = course_of(service, len(filled))
-    if judge(draft, service, slots.course, len(filled), slots.failed):
+    slots.course = limits_of_rollout(service, len(filled))
+    if handle_failures(draft, service, slots.course, len(filled), slots.failed):
         return
-    slots.course = course_of(service, len(filled))
+    slots.course = limits_of_rollout(service, len(filled))
     if slots.course.decides_failures:
         slots.halted = False
     in_turn = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
@@ -209,16 +209,16 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
 def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: Sorted[Serving]) -> Slots:
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.calm_fresh = [each.generation for each in rest.calm.values()].count(service.generation)
-    slots.has_older = slots.calm_fresh < len(rest.calm)
+    slots.clean_fresh = [each.generation for each in rest.calm.values()].count(service.generation)
+    slots.has_older = slots.clean_fresh < len(rest.calm)
     _take_in(draft, slots, draft.tasks_of(service.meta.id, only))
     return slots
 
 
-def _stir(draft: Draft, slots: Slots, calm: list[int]) -> None:
+def _mark_dirty(draft: Draft, slots: Slots, calm: list[int]) -> None:
     """These slots are planned after all."""
-    slots.calm_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
-    slots.rest.stir(calm)
+    slots.clean_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
+    slots.rest.mark_dirty(calm)
     _take_in(draft, slots, draft.tasks_of(slots.service.meta.id, calm))
 
 
@@ -376,14 +376,14 @@ def _pattern(slots: Slots, slot: int) -> objects.Task | None:
     if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
         return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
-    return min([*old, *slots.calm_pattern], key=age_key, default=last)
+    return min([*old, *slots.clean_pattern], key=age_key, default=last)
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
     """Begins to replace tasks of older versions, within the bounds named above. `closed`: see `closed_slots`."""
     if slots.held_back:
         return
-    _stir_next_to_update(draft, slots, closed)
+    _mark_next_to_update_dirty(draft, slots, closed)
     outdated = []
     unsettled = len(slots.gaps)
     passed_over = set(slots.service.rollout.failed_slots) if slots.course.decides_failures else set()
@@ -406,7 +406,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     counts = _counts(draft, slots, slot_count, len(outdated), unsettled, passed_over)
     if not advance(draft, slots.service, slots.course, counts) or slots.halted:
         return
-    room = course_of(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
+    room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
     for slot in sorted(outdated, key=lambda slot: (slot in closed, _costs_a_ready_task(slots, slot), slot)):
         if draft.full or room <= 0:
             return
@@ -420,19 +420,19 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
 
 
-def _stir_next_to_update(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
+def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
     """As many calm slots as one pass can update, and those that it would name or pass over."""
     service, calm = slots.service, slots.rest.calm
-    if slots.calm_fresh == len(calm):
+    if slots.clean_fresh == len(calm):
         return
-    generation, left, stirred = service.generation, min(slots.course.at_once, CHANGES_MAX), []
+    generation, left, dirty = service.generation, min(slots.course.at_once, CHANGES_MAX), []
     for slot in sorted(slot for slot, each in calm.items() if each.generation != generation):
         if slot in closed or left:
-            stirred.append(slot)
+            dirty.append(slot)
             left -= slot not in closed and not _image_comes(draft, slots, calm[slot].task)
-    _stir(draft, slots, stirred)
+    _mark_dirty(draft, slots, dirty)
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
-    if slots.calm_fresh < len(calm) and draft.now_unix_ms < until_unix_ms:
+    if slots.clean_fresh < len(calm) and draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)  # the others may wait for their image
 
 
@@ -452,7 +452,7 @@ def _counts(
 ) -> Counts:
     back = bool(slots.service.rollout.back_to)  # to tasks that have been relied on before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
-    ready = slots.calm_fresh + sum(
+    ready = slots.clean_fresh + sum(
         slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (back and serving(task)))
         for task in newest
     )
@@ -461,8 +461,8 @@ def _counts(
     end_split(draft, slots.service, older)
     return Counts(
         slots=slot_count,
-        fresh=len(newest) - outdated + slots.calm_fresh,
-        outdated=outdated + len(slots.rest.calm) - slots.calm_fresh,
+        fresh=len(newest) - outdated + slots.clean_fresh,
+        outdated=outdated + len(slots.rest.calm) - slots.clean_fresh,
         unsettled=unsettled,
         replacing=sum(
             len(tasks) > 1 and slots.current(tasks[-1]) and slot not in passed_over and not slots.kept_until_unix_ms

@@ -102,7 +102,7 @@ _ONE_BY_ONE = objects.UpdateConfig(parallelism=1)
 
 
 @dataclass(frozen=True)
-class Course:
+class RolloutLimits:
     """What the rollout of a service with so many slots allows."""
 
     config: objects.UpdateConfig
@@ -137,7 +137,7 @@ def tracked(service: objects.Service) -> bool:
     )
 
 
-def course_of(service: objects.Service, slot_count: int) -> Course:
+def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimits:
     """As the service's settings and the state of its rollout have it."""
     rollout = service.rollout
     if rollout.generation == service.generation and rollout.back_to:
@@ -148,7 +148,7 @@ def course_of(service: objects.Service, slot_count: int) -> Course:
     if service.HasField("traffic"):
         at_once = max(slot_count, 1)  # the new side is not relied on before it is complete
     stopped = tracked(service) and rollout.state not in _UNDER_WAY
-    return Course(config, at_once, _limit(service, slot_count), stopped)
+    return RolloutLimits(config, at_once, _limit(service, slot_count), stopped)
 
 
 def _limit(service: objects.Service, slot_count: int) -> int:
@@ -159,7 +159,9 @@ def _limit(service: objects.Service, slot_count: int) -> int:
     return min(tasks, slot_count)
 
 
-def judge(draft: Draft, service: objects.Service, course: Course, slots: int, failed: Iterable[objects.Task]) -> bool:
+def handle_failures(
+    draft: Draft, service: objects.Service, course: RolloutLimits, slots: int, failed: Iterable[objects.Task]
+) -> bool:
     """Notes new tasks that failed and does what is to be done about it. True where the service is on its way back
     now: what was observed of it is not true any more."""
     if not tracked(service) or course.stopped or not course.decides_failures:
@@ -198,7 +200,7 @@ def tell_waiting(draft: Draft, service: objects.Service, hosts: Sequence[str]) -
         draft.edit(service).rollout.message = words
 
 
-def advance(draft: Draft, service: objects.Service, course: Course, counts: Counts) -> bool:
+def advance(draft: Draft, service: objects.Service, course: RolloutLimits, counts: Counts) -> bool:
     """Takes the rollout's state further; whether more tasks may be replaced now."""
     if not tracked(service):
         return not course.stopped

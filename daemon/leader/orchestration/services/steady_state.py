@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 
 
 @dataclass(frozen=True)
-class Unrest:
+class PendingWork:
     """Of a service after a pass. `slots`: those that are not at rest; None: it must be planned as a whole."""
 
     slots: frozenset[int] | None
@@ -43,19 +43,19 @@ def by_slots(draft: Draft, service: objects.Service | None, slots: Collection[in
     return all(task.generation == service.generation for task in draft.tasks_of(service.meta.id, slots) if wanted(task))
 
 
-def unrest_of(
+def pending_work_of(
     draft: Draft,
     service_id: str,
     slots: Collection[int] | None,
     nodes: Mapping[str, objects.Node],
     wake_at_unix_ms: int | None,
-) -> Unrest:
+) -> PendingWork:
     """Of a service whose `slots` have just been planned."""
     service = draft.get(objects.Service, service_id)
     if service is None:
-        return Unrest(frozenset(), wake_at_unix_ms)
+        return PendingWork(frozenset(), wake_at_unix_ms)
     if _is_busy(service) or going(service):
-        return Unrest(None, wake_at_unix_ms)
+        return PendingWork(None, wake_at_unix_ms)
     tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
     restless = {task.slot for task, _ in misplaced(tasks, nodes)}
     taken: set[int] = set()
@@ -66,7 +66,7 @@ def unrest_of(
             if task.slot in taken or task.generation != service.generation or _may_move(draft, task, nodes):
                 restless.add(task.slot)
             taken.add(task.slot)
-    return Unrest(frozenset(restless), wake_at_unix_ms)
+    return PendingWork(frozenset(restless), wake_at_unix_ms)
 
 
 def _is_busy(service: objects.Service) -> bool:

@@ -10,7 +10,7 @@ from daemon.agent.usage.samples import VolumeSample
 from daemon.monitoring.doctor.findings.builders import error, note, several, warning
 from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
 from daemon.node.host.facts import Disk
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from net.differences import DEVICE, DNS, Difference
 from proto.doctor_pb2 import Finding
 from proto.nodes_pb2 import Overload
@@ -104,7 +104,7 @@ class HostFacts:
     other_filters: Sequence[str] = ()
     filters_in_the_way: Sequence[str] = ()  # chains that drop what the cluster sends
     ports_taken: Sequence[str] = ()  # published ones that a program of the host has, with its name
-    neighbours: Neighbours = field(default_factory=Neighbours)
+    neighbours: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
     raft_disk_full: bool = False
     raft_advice: str = ""  # where it lacks the cluster's state
@@ -130,7 +130,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
     ]
 
 
-def drift_in_words(words: Sequence[str]) -> list[str]:
+def format_drift(words: Sequence[str]) -> list[str]:
     """Each difference once, with how often: devices first, for what leads through them goes with them."""
     counts = Counter(words)
     devices = {each for each in words if isinstance(each, Difference) and each.kind == DEVICE}
@@ -282,7 +282,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "data plane",
             f"{count} differences between kernel and desired network were repaired within the last "
             f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
-            f"{several(drift_in_words([words for _, words in facts.drift]))}",
+            f"{several(format_drift([words for _, words in facts.drift]))}",
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
     for problem in facts.path_problems:

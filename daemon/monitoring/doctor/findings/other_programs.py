@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from daemon.monitoring.doctor.findings.builders import error, note, several, warning
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.identity.network_settings import VXLAN_PORT
 from net.neighbours.programs import Program
 from proto.doctor_pb2 import Finding
@@ -33,7 +33,7 @@ def _without_our_table(path: str) -> str:
     return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
 
 
-def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
+def neighbour_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
     """`firewalls`: chains of others that drop what the cluster sends."""
     yield from _programs(seen, member=member)
     if seen.ports_taken:
@@ -92,7 +92,7 @@ def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bo
         )
 
 
-def _programs(seen: Neighbours, *, member: bool) -> Iterator[Finding]:
+def _programs(seen: OtherPrograms, *, member: bool) -> Iterator[Finding]:
     for program, names in seen.programs.items():
         message, advice = _PROGRAMS[program]
         yield note("other programs", message.format(several(names)), "" if member else advice)

@@ -28,7 +28,7 @@ class SiteFacts:
     listen_addresses: Mapping[str, str] = field(default_factory=dict)  # by section of fairwayd.toml
 
 
-def path_words(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
+def format_path(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
     """How `here` reaches `there`."""
     match path_between(here, there, True):
         case Path.DIRECT:
@@ -61,10 +61,10 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
             yield error(CHECK, f"[{section}] listens only on {address}, which other sites do not reach", advice)
     far = sorted((node for node in facts.nodes if path_between(own, node, True) is not Path.DIRECT), key=_voters_first)
     if not facts.connected and not facts.problem and far and far[0].voter:
-        words = f"no leader answers; {far[0].meta.name} is reached {path_words(own, far[0], facts.relay)}"
+        words = f"no leader answers; {far[0].meta.name} is reached {format_path(own, far[0], facts.relay)}"
         yield warning(CHECK, words, path_advice(own, far[0], facts.relay))
     kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
-    if paths := [_kind_words(facts, nodes) for nodes in kinds if nodes]:
+    if paths := [_format_kind(facts, nodes) for nodes in kinds if nodes]:
         yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {several(paths)}")
 
 
@@ -72,9 +72,9 @@ def _voters_first(node: objects.Node) -> tuple[bool, str]:
     return not node.voter, node.meta.name
 
 
-def _kind_words(facts: SiteFacts, nodes: list[objects.Node]) -> str:
+def _format_kind(facts: SiteFacts, nodes: list[objects.Node]) -> str:
     """Of hosts that are reached in the same way."""
-    how = path_words(facts.own, nodes[0], facts.relay)
+    how = format_path(facts.own, nodes[0], facts.relay)
     if len(nodes) > 1 and nodes[0].public_address:
         how = "through WireGuard to their public addresses"
     sizes = sorted({size for node in nodes if (size := facts.mtu_bytes.get(node.meta.id))})

@@ -15,7 +15,7 @@ from spec.volumes.storage import full_name
 def unused_findings(store: Store) -> Iterator[Finding]:
     for volume_id, found in unused_data.set_aside(store).items():
         volume = store.get(Volume, volume_id)
-        yield shown_note("volumes", *unused_data.set_aside_words(full_name(volume) if volume else volume_id, found))
+        yield shown_note("volumes", *unused_data.format_set_aside(full_name(volume) if volume else volume_id, found))
     folders: dict[str, list[str]] = {}
     for node, data in unused_data.all_unused(store):
         if unused_data.meant_for(store, data) is None:

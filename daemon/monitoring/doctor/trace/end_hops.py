@@ -7,7 +7,7 @@ from collections.abc import Collection
 from daemon.monitoring.doctor.findings.builders import several
 from daemon.monitoring.doctor.trace.ends import NAME, OUTSIDE, SERVICE, Source, Target
 from daemon.monitoring.doctor.trace.isolation import Verdict
-from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, filters_in_words, milliseconds
+from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd
 from proto.rules.addresses import place_text
@@ -200,7 +200,7 @@ def connection(walk: Walk, where: str, target: Target, here: PathObservation, fi
         walk.fail(
             "connection",
             where,
-            f"{place}: {result.error}{filters_in_words(filters)}",
+            f"{place}: {result.error}{format_filters(filters)}",
             "every part of Fairway on the way that is listed as ok is in place: look at what is named here, "
             "and at the program itself",
         )

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from daemon.monitoring.doctor.trace.ends import OUTSIDE, Source, Target
-from daemon.network.policies.evaluation import judge, networks_of, party_of, party_of_service, party_of_task
+from daemon.network.policies.evaluation import evaluate, networks_of, party_of, party_of_service, party_of_task
 from net.firewall import policy as policy_plan
 from net.firewall.policy import Connection, Party
 from proto import objects_pb2 as objects
@@ -37,7 +37,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
         return Verdict(True, "hosts answer their tasks")
     if source.task is None or not target.port:  # without a port rules cannot be told from each other
         return by_networks
-    judged = judge(
+    judged = evaluate(
         store,
         Connection(
             party_of_task(store, source.task),

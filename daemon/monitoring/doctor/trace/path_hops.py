@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from daemon.monitoring.doctor.findings.builders import several
-from daemon.monitoring.doctor.findings.sites import path_advice, path_words
+from daemon.monitoring.doctor.findings.sites import format_path, path_advice
 from daemon.monitoring.doctor.trace.ends import Source, Target
-from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, filters_in_words, milliseconds
+from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
@@ -147,7 +147,7 @@ def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) 
         walk.fail(
             "underlay",
             where,
-            f"{node.meta.name} does not answer at {node.address}{filters_in_words(here.other_filters)}",
+            f"{node.meta.name} does not answer at {node.address}{format_filters(here.other_filters)}",
             f"is it up? `ping {node.address}`; look at cables, addresses and firewalls between the two",
         )
 
@@ -155,14 +155,14 @@ def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) 
 def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation) -> None:
     """As `underlay`, of a host in another site."""
     found, where = _peer_of(here, node.meta.id), own.meta.name
-    who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", path_words(own, node, relay)
+    who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", format_path(own, node, relay)
     if found is None:
         walk.skip("sites", where, f"{node.meta.name} was not probed")
     elif found.underlay.answered:
         latency, mtu_bytes = milliseconds(found.underlay.latency_seconds), found.overlay_large.size_bytes
         walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
     else:
-        words = f"{who} does not answer {how}{filters_in_words(here.other_filters)}"
+        words = f"{who} does not answer {how}{format_filters(here.other_filters)}"
         walk.fail("sites", where, words, path_advice(own, node, relay))
 
 
@@ -185,7 +185,7 @@ def overlay(
             "overlay",
             where,
             f"{node.meta.name} answers on the underlay and not over VXLAN: the UDP packets of the tunnel are lost"
-            f"{filters_in_words(filters)}",
+            f"{format_filters(filters)}",
             f"allow UDP port {tunnel_ports} between the hosts, in both directions",
         )
     elif not found.overlay_large.answered:

@@ -6,7 +6,7 @@ import grpc
 import trio
 
 from daemon.leader.context import VoterContext
-from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.monitoring.doctor.cluster_check import why
 from daemon.monitoring.doctor.trace import isolation
 from daemon.monitoring.doctor.trace.ends import (
@@ -40,7 +40,7 @@ CONNECTS_MAX = 4
 class Tracing:
     """On any voter, with or without a majority: by the state as this voter has it."""
 
-    def __init__(self, context: VoterContext, own: HostDoctor, sees_hosts: bool) -> None:
+    def __init__(self, context: VoterContext, own: DoctorAgent, sees_hosts: bool) -> None:
         """`sees_hosts`: see `Access`."""
         self._sees_hosts = sees_hosts
         self._context = context
@@ -70,19 +70,19 @@ class Tracing:
         seen: list[doctor.PathObservation | str] = [here]
         async with trio.open_nursery() as nursery:
             if target.kind != NAME:
-                nursery.start_soon(self._look_here, source, target, seen)
+                nursery.start_soon(self._observe_local, source, target, seen)
             questions = self._questions_there(store, source, target)
-            await ask_each(questions, lambda question: self._look_there(*question, there))
+            await ask_each(questions, lambda question: self._observe_remote(*question, there))
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
         partial = is_partial(source.node, partial_by_default(store))
         sites = next((cluster.sites for cluster in store.table(objects.Cluster) if is_stretched(cluster)), None)
         return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites))
 
-    async def _look_here(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
+    async def _observe_local(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
         seen.append(await self._observe(source.node, self._question(source, target)))
 
-    async def _look_there(
+    async def _observe_remote(
         self, node: objects.Node, question: doctor.ObservePathRequest, there: dict[str, doctor.PathObservation | str]
     ) -> None:
         there[question.task_id or node.meta.id] = await self._observe(node, question)

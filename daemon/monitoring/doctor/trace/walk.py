@@ -35,7 +35,7 @@ class Walk:
         self.hops.append(TraceHop(hop=hop, where=where, outcome=HOP_OUTCOME_SKIPPED, message=message))
 
 
-def filters_in_words(filters: Collection[str]) -> str:
+def format_filters(filters: Collection[str]) -> str:
     return f"; packet filters of other programs that may drop it: {several(list(filters))}" if filters else ""
 
 

@@ -13,7 +13,7 @@ from daemon.network.addresses.hooks.provider import Failure, Provider
 def main(*arguments: str) -> None:
     """Prints the answer, or why there is none."""
     try:
-        sys.stdout.writelines(f"{line}\n" for line in carry_out(arguments, os.environ))
+        sys.stdout.writelines(f"{line}\n" for line in run_verb(arguments, os.environ))
         return
     except Failure as failure:
         reason = str(failure)
@@ -26,7 +26,7 @@ def main(*arguments: str) -> None:
     sys.exit(1)
 
 
-def carry_out(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str]:
+def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str]:
     """Raises Failure."""
     hook, verb, subject, *values = arguments
     made = importlib.import_module(f"daemon.network.addresses.hooks.{hook}").Hook(variables)

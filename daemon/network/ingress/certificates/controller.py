@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 QUESTIONS_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # with those of orders that were given up, and still wait for their hook
-LOOK_S = 10
+POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
 ADVICE_MS_MIN, ADVICE_MS_MAX = 60_000, 6 * 3_600_000
 Stored = TypeVar("Stored", Certificate, Issuer)
@@ -78,7 +78,7 @@ class _UnderWay:
         self.changed.set()
 
 
-class IngressKeeper:
+class CertificateController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
         self._shares = OrderShares()
@@ -95,7 +95,7 @@ class IngressKeeper:
                 share_max=0.05,
             ),
             Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=_ORDERING),
-            Loop("ACME certificates", LOOK_S, partial(self._renew, own=False), wakes=_ORDERING),
+            Loop("ACME certificates", POLL_INTERVAL_S, partial(self._renew, own=False), wakes=_ORDERING),
             Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
         ]
 
@@ -123,7 +123,7 @@ class IngressKeeper:
             if work.orders or work.questions:
                 nursery.start_soon(self._watch, work)
             while work.orders or work.questions:
-                with trio.move_on_after(LOOK_S):
+                with trio.move_on_after(POLL_INTERVAL_S):
                     await work.changed.wait()
                 await trio.sleep(PAUSE_S_MIN)
                 work.changed = trio.Event()

@@ -47,7 +47,7 @@ class _Next:
     failures: int = 0
 
 
-class KeySetKeeper:
+class KeySetController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
         self._next: dict[tuple[plan.Key, str, int], _Next] = {}  # a new CA or interval is tried at once

@@ -30,7 +30,7 @@ from raft.member import Member
 logger = logging.getLogger(__name__)
 
 RETRY_S = 60.0
-LOOK_S_MAX = 600.0  # the clock or the folder may change
+POLL_INTERVAL_S_MAX = 600.0  # the clock or the folder may change
 STALLED_S = 3600.0
 PASSPHRASE_FILE_BYTES_MAX = 65_536
 
@@ -47,7 +47,7 @@ class ScheduledBackups:
         now_unix_ms: Callable[[], int],
     ) -> None:
         self.problem = ""
-        self._looked_s = clock.monotonic_s()
+        self._polled_s = clock.monotonic_s()
         self.newest_unix_ms: int | None = None  # 0: there is no backup; None: the folder was not read yet
         self._config = config
         self._folder = Path(config.folder)
@@ -58,7 +58,7 @@ class ScheduledBackups:
 
     def trouble(self) -> str:
         """Why the backups are not being made: a try failed, or hangs, as on a network file system."""
-        if self._config.folder and clock.monotonic_s() - self._looked_s > STALLED_S:
+        if self._config.folder and clock.monotonic_s() - self._polled_s > STALLED_S:
             return f"the scheduled backup to {self._folder} has not finished for {STALLED_S / 60:.0f} minutes"
         return self.problem
 
@@ -74,8 +74,8 @@ class ScheduledBackups:
                 self.problem = f"the scheduled backup to {self._folder} failed: {error}"
                 logger.error("%s", self.problem)
                 wait_s = RETRY_S
-            self._looked_s = clock.monotonic_s()
-            await trio.sleep(min(wait_s, LOOK_S_MAX))
+            self._polled_s = clock.monotonic_s()
+            await trio.sleep(min(wait_s, POLL_INTERVAL_S_MAX))
 
     async def _step(self) -> float:
         """Seconds until the next look."""

@@ -14,11 +14,11 @@ from daemon.agent.volumes.role import Host
 from daemon.agent.volumes.serving import NEWS_S_MAX
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller
-from daemon.operations.backup.data.concurrency import Turns
+from daemon.operations.backup.data.concurrency import ConcurrencyLimit
 from daemon.operations.backup.data.create import BackupMaker
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
-from daemon.operations.backup.data.retries import CANCELLED, despite_locks, enter_phase, result_of
+from daemon.operations.backup.data.retries import CANCELLED, enter_phase, result_of, retry_while_locked
 from daemon.operations.backup.data.targets import Open
 from daemon.operations.backup.data.work import Work
 from proto import data_backups_pb2 as messages
@@ -31,7 +31,7 @@ from storage.restic.repository import Repository
 
 RESULTS_MAX = 256
 ANSWER_S = 1.0
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 INTERRUPTED = "it was interrupted by a restart of its host or of fairwayd"
 
 
@@ -52,7 +52,7 @@ async def _reach(repository: Repository, access: BackupAccess) -> None:
 
 
 @dataclass
-class HostBackups:
+class BackupAgent:
     """`running`: the tasks whose containers run."""
 
     host: Host
@@ -66,7 +66,7 @@ class HostBackups:
     def __post_init__(self) -> None:
         self._runs: dict[str, _Run] = {}
         self._new, self._waiting = trio.open_memory_channel[_Run](math.inf)  # at most one for each volume
-        self._backups, self._restores = Turns(), Turns()
+        self._backups, self._restores = ConcurrencyLimit(), ConcurrencyLimit()
 
     async def run_backup_job(self, job: BackupJob, _caller: Caller) -> messages.BackupJobState:
         if job.ended_task_id:
@@ -108,9 +108,9 @@ class HostBackups:
         async with trio.open_nursery() as nursery:
             await self.hooks.begin(nursery, self.settled)
             async for run in self._waiting:
-                nursery.start_soon(self._carry_out, run)
+                nursery.start_soon(self._execute, run)
 
-    async def _carry_out(self, run: _Run) -> None:
+    async def _execute(self, run: _Run) -> None:
         job, result = run.job, None
         repository = self.open_repository(job.access)
 
@@ -126,7 +126,7 @@ class HostBackups:
 
         try:
             with run.scope:
-                result = await result_of(lambda: despite_locks(repository, run.progress, attempt))
+                result = await result_of(lambda: retry_while_locked(repository, run.progress, attempt))
         finally:
             run.result = result or BackupResult(error=run.why_stopped, postponed=True)
             run.job = BackupJob()
@@ -139,5 +139,5 @@ class HostBackups:
                 volume = self.host.view.volume(job.volume_id)
                 if volume is not None and volume.backup_status.run.id == job.run.id:
                     return volume
-                await trio.sleep(LOOK_S / 10)
+                await trio.sleep(POLL_INTERVAL_S / 10)
         raise StorageFailure("the volume is not on this host")

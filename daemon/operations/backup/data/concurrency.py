@@ -15,7 +15,7 @@ OF_TENANT_MAX = 3
 OF_HOST_MAX = 5
 
 
-class Turns:
+class ConcurrencyLimit:
     def __init__(self) -> None:
         self._of_host = FairSlots(OF_HOST_MAX)
         self._of_tenants = WeakValueDictionary[str, FairSlots]()

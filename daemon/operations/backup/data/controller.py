@@ -20,10 +20,10 @@ from daemon.operations.backup.data import drills, verification_plan
 from daemon.operations.backup.data import plan as runs_plan
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.operations.backup.data.plan import find_subject, plan_end, running
-from daemon.operations.backup.data.retries import CANCELLED, despite_locks, result_of
+from daemon.operations.backup.data.retries import CANCELLED, result_of, retry_while_locked
 from daemon.operations.backup.data.stored_state import StateWriter
 from daemon.operations.backup.data.target_locks import TargetLocks
-from daemon.operations.backup.data.target_maintenance import TargetUpkeep
+from daemon.operations.backup.data.target_maintenance import TargetMaintenance
 from daemon.operations.backup.data.targets import Open
 from daemon.state.backups import Subject, find_target, status_of
 from daemon.state.draft import Draft
@@ -53,7 +53,7 @@ class BackupController:
         self._look = Signal()
         self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
         self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._look.set)
-        self.upkeep = TargetUpkeep(voter, open_repository, self._locks, self._commit)
+        self.target_maintenance = TargetMaintenance(voter, open_repository, self._locks, self._commit)
         self._boundary = RoundFaultBoundary("backup schedules")
 
     def loops(self) -> list[Loop]:
@@ -83,11 +83,11 @@ class BackupController:
         return wait_s if wait_s < POLL_S else None
 
     async def _run(self) -> None:
-        self.upkeep.begin_term()
+        self.target_maintenance.begin_term()
         async with trio.open_nursery() as nursery:
             while True:
                 look = self._look.next
-                self.upkeep.start_due(nursery)
+                self.target_maintenance.start_due(nursery)
                 for subject in running(self._voter.store):
                     if (run_id := status_of(subject).run.id) not in self._progress:
                         self._progress[run_id] = BackupProgress(phase="starting")
@@ -102,7 +102,7 @@ class BackupController:
 
     async def _follow(self, subject_id: str, run_id: str) -> None:
         try:
-            result = await result_of(partial(self._carry_out, subject_id, run_id, self._progress[run_id]))
+            result = await result_of(partial(self._execute, subject_id, run_id, self._progress[run_id]))
             while True:
                 with contextlib.suppress(Refused):
                     await self._commit(partial(plan_end, subject_id=subject_id, run_id=run_id, result=result))
@@ -112,7 +112,7 @@ class BackupController:
             del self._progress[run_id]
             self._look.set()
 
-    async def _carry_out(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
+    async def _execute(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
         while self._locks.holds_back(run := status_of(subject := self._subject(subject_id, run_id)).run):
             if run.cancelled:
                 return BackupResult(error=CANCELLED, postponed=True)
@@ -125,7 +125,7 @@ class BackupController:
                 result = await self._ask_host(subject_id, run_id, progress)
             if not (result.error or run.HasField("restore")) and level_of(self._voter.store) >= RECOVERY_LEVEL:
                 progress.phase = "checking the repository"
-                await self.upkeep.check_backup(run.target, result)
+                await self.target_maintenance.check_backup(run.target, result)
         return result
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
@@ -133,7 +133,7 @@ class BackupController:
         own = own_access(self._voter.identity, target)
         repository, labels = self._open(own), labels_of(self._voter.store, target)
         write = partial(self._state.write, repository, own.password, labels, target, progress)
-        return await despite_locks(repository, progress, write)
+        return await retry_while_locked(repository, progress, write)
 
     async def _ask_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
         voter, heard_s = self._voter, trio.current_time()
@@ -161,11 +161,11 @@ class BackupController:
                 await trio.sleep(RETRY_S / 4)
                 continue
             if (task := ended_staged_task(voter.store, volume)) is not None:
-                log = await self._log_words(volume, task)
+                log = await self._format_log(volume, task)
                 raise Refused(f"its service has ended on the restored data: {task.status.message}{log}")
             job = self._job(volume)
             try:
-                state: BackupJobState = await voter.pass_on(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
+                state: BackupJobState = await voter.forward_to(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
                 restarts = state.progress.restarts
                 if (not run.node_id or restarts > run.restarts) and not state.HasField("result"):
                     host_id = node.meta.id
@@ -182,14 +182,16 @@ class BackupController:
                     state.result.error = f"on {node.meta.name}: {state.result.error}"
                 return state.result
 
-    async def _log_words(self, volume: Volume, task: Task) -> str:
+    async def _format_log(self, volume: Volume, task: Task) -> str:
         """A drill's service is removed with its log, so its host is asked for the cause."""
         if not drills.is_drill(volume):
             return f"; see `fairway logs {task.app}/{task.service}`"
         job = self._job(volume)
         job.ended_task_id = task.meta.id
         with contextlib.suppress(Refused, grpc.aio.AioRpcError):
-            state: BackupJobState = await self._voter.pass_on(job.run.node_id, "RunBackupJob", job, timeout=CALL_S_MAX)
+            state: BackupJobState = await self._voter.forward_to(
+                job.run.node_id, "RunBackupJob", job, timeout=CALL_S_MAX
+            )
             if state.log_line:
                 return f"; its log says: {state.log_line}"
         return ""

@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 BEFORE_S_MAX, AFTER_S_MAX, CHECK_S_MAX = 3600.0, 600.0, 600.0
 DUMP_SILENCE_S_MAX = 1800.0
 _LONGER = "; `timeout` in x-fairway.backup allows more"
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 OUTPUT_BYTES_MAX, WORDS_CHARACTERS_MAX = 4096, 200
 LOG_LINES_MAX = 20
 _ERROR = re.compile(r"\b(error|fatal)\b", re.IGNORECASE)
@@ -93,7 +93,7 @@ class Hooks:
         self._nursery = nursery
         for path in sorted(self._folder.glob("*")):
             while not settled():  # noqa: ASYNC110 only after an interrupted backup
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
             if problem := await self._after(path.name, Hook.FromString(path.read_bytes())):
                 logger.warning("task %s, after an interrupted backup: %s", path.name, problem)
 

@@ -11,7 +11,7 @@ from daemon.operations.backup.data.drills import plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_retention import has_shrunk, remember
-from daemon.state.backups import Subject, find_target, policy_of, shrinking_words, status_of
+from daemon.state.backups import Subject, find_target, format_shrinking, policy_of, status_of
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
@@ -165,7 +165,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
     else:
         first = (status.good.snapshot.series, status.good.snapshot.target) != (result.snapshot.series, run.target)
         if isinstance(subject, Volume):
-            _judge_size(subject, run)
+            _compare_size(subject, run)
         remember(status, [*([] if first else status.known), result.snapshot], policy)
         status.good.CopyFrom(result)
         if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
@@ -191,7 +191,7 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
             status.restored.CopyFrom(run)
 
 
-def _judge_size(volume: Volume, run: BackupRun) -> None:
+def _compare_size(volume: Volume, run: BackupRun) -> None:
     """Compares a new backup with the last one of full size. Changes both arguments in place."""
     status, made = volume.backup_status, run.result.snapshot
     before = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
@@ -201,7 +201,7 @@ def _judge_size(volume: Volume, run: BackupRun) -> None:
     status.ClearField("before_shrinking")
     if made.shrunk:
         status.before_shrinking.CopyFrom(before)
-        run.result.warnings.append("; ".join(shrinking_words(volume, made)))
+        run.result.warnings.append("; ".join(format_shrinking(volume, made)))
 
 
 def _let_state_follow(draft: Draft, name: str, first: bool) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.tasks.restore_gate import DumpGate, Stage
+from daemon.agent.tasks.restore_gate import RestoreGate, Stage
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
@@ -45,7 +45,7 @@ class Restorer:
     view: HostView
     imports: VolumeImports
     hooks: Hooks
-    gate: DumpGate
+    gate: RestoreGate
     may_have: Callable[[str], bool]
 
     async def restore(self, work: Work) -> BackupResult:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.plan import find_subject
 from daemon.operations.backup.data.verification_plan import plan_recheck
-from daemon.state.backup_retention import annotate, backups_words, expired, remember
+from daemon.state.backup_retention import annotate, expired, format_backups, remember
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
@@ -111,7 +111,7 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
     plan_recheck(draft, target)
     if (subject := find_subject(draft.store, subject_id)) is not None:
         status, gone = status_of(draft.edit(subject)), {each.id[:ID_CHARACTERS] for each in removed}
-        status.removed = f"{backups_words(removed)} from {target.meta.name}"
+        status.removed = f"{format_backups(removed)} from {target.meta.name}"
         remember(status, [each for each in status.known if each.id not in gone], policy_of(subject))
         if status.failure:
             draft.edit(target).pruned_unix_ms = 0

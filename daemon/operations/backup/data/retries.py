@@ -38,7 +38,7 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
     return tell
 
 
-async def despite_locks(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
+async def retry_while_locked(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
     until_s, backoff = trio.current_time() + LOCK_S_MAX, Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:

@@ -37,7 +37,7 @@ Commit = Callable[[Callable[[Draft], None]], Awaitable[object]]
 _Job = Callable[[BackupTarget], Awaitable[None]]
 
 
-class TargetUpkeep:
+class TargetMaintenance:
     """Its tables are by the name of a target."""
 
     def __init__(self, voter: VoterContext, open_repository: Open, locks: TargetLocks, commit: Commit) -> None:

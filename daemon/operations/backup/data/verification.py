@@ -11,7 +11,7 @@ from daemon.node.rpc.service import Send
 from daemon.operations.backup.data.plan import why_no_data
 from daemon.operations.backup.data.stored_state import check_state
 from daemon.state.backup_histories import mark_foreign, own_cluster
-from daemon.state.backups import Subject, shrinking_words, status_of
+from daemon.state.backups import Subject, format_shrinking, status_of
 from daemon.state.tenants import name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, BackupVerification, VerifyBackupsReply
 from proto.objects_pb2 import Volume
@@ -178,7 +178,7 @@ class Verifier:
         elif not any(each.id.startswith(good.id) and not each.incomplete for each in snapshots):
             await self._fail(name, f"its last backup, {good.id[:ID_CHARACTERS]}, is gone; back it up again")
         elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
-            await self._tell(name, "; ".join(shrinking_words(subject, good)), failed=True)
+            await self._tell(name, "; ".join(format_shrinking(subject, good)), failed=True)
 
 
 async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:

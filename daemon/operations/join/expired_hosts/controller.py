@@ -20,14 +20,14 @@ logger = logging.getLogger(__name__)
 WATCHED_S_MIN = 300.0
 
 
-class GoneHosts:
+class ExpiredHostController:
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
         self._seen_s: dict[tuple[str, int], float] = {}  # by node id and the time at which it went down
         self._kept: set[str] = set()
 
     def loop(self) -> Loop:
-        return Loop("hosts that are gone", beat.CALM_S, self._work, needed=any_of(objects.Node, is_gone))
+        return Loop("hosts that are gone", beat.IDLE_INTERVAL_S, self._work, needed=any_of(objects.Node, is_gone))
 
     async def _work(self) -> None:
         leading, store, now_s = self._voter.leading(), self._voter.store, trio.current_time()

@@ -9,7 +9,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Send
 from daemon.operations.backup.data import drills
 from daemon.operations.backup.data.plan import why_no_data, with_slots
-from daemon.operations.backup.data.target_maintenance import TargetUpkeep
+from daemon.operations.backup.data.target_maintenance import TargetMaintenance
 from daemon.server.api.control.data_backups import reaching
 from daemon.state.backups import find_target
 from daemon.state.lookup import find_volume
@@ -24,8 +24,8 @@ from spec.volumes.backups import restore_words
 class ControlBackupChecks:
     """Runs on the leader."""
 
-    def __init__(self, upkeep: TargetUpkeep) -> None:
-        self._upkeep = upkeep
+    def __init__(self, target_maintenance: TargetMaintenance) -> None:
+        self._upkeep = target_maintenance
 
     async def verify_backups(self, request: VerifyBackupsRequest, call: Call, send: Send) -> None:
         store = await call.current_store()

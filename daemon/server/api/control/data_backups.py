@@ -74,7 +74,7 @@ class ControlDataBackups:
         with reaching(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access, kept)
         target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
-        self._controller.upkeep.note_changed(request.name, initialised)
+        self._controller.target_maintenance.note_changed(request.name, initialised)
         warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
         if initialised:
             warnings.extend(targets.empty_warnings(whole(call.store), target))
@@ -87,7 +87,7 @@ class ControlDataBackups:
         require_level(store := await call.current_store(), RECOVERY_LEVEL, "changes of a target's password")
         refuse_in_rehearsal(store, TARGET_WRITES)
         with reaching(find_target(store, name).meta.name):
-            await self._controller.upkeep.change_password(name, password, call.commit)
+            await self._controller.target_maintenance.change_password(name, password, call.commit)
         with trio.move_on_after(OLD_KEYS_S_MAX):
             while runs_plan.is_running(target := find_target(store, name)) or (
                 passwords.has_old_keys(target) and not target.retention_problem
@@ -167,7 +167,7 @@ class ControlDataBackups:
 
         await call.audit(subject)
         with reaching(target.meta.name):
-            removed = await self._controller.upkeep.remove(target, subject.meta.id, choose)
+            removed = await self._controller.target_maintenance.remove(target, subject.meta.id, choose)
         return messages.ListBackupsReply(snapshots=removed)
 
     async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
@@ -331,7 +331,7 @@ async def _unable_hosts(call: Call, access: BackupAccess) -> list[str]:
 
     async def ask(node: Node) -> None:
         try:
-            await call.pass_on(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
+            await call.forward_to(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
         except (Refused, grpc.aio.AioRpcError) as error:
             why = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
             unable.setdefault(why or "no answer", []).append(node.meta.name)

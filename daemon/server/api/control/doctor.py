@@ -5,8 +5,8 @@ from __future__ import annotations
 import grpc
 
 from daemon.access.call import Call
-from daemon.monitoring.doctor.agent import HostDoctor
-from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, Consultation, why
+from daemon.monitoring.doctor.agent import DoctorAgent
+from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, why
 from daemon.monitoring.doctor.trace.tracer import Tracing
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
@@ -17,11 +17,11 @@ from proto.process.grpc_trio import call as answered
 class ControlDoctor:
     """Runs on any voter."""
 
-    def __init__(self, own: HostDoctor) -> None:
+    def __init__(self, own: DoctorAgent) -> None:
         self._own = own
 
     async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
-        return await Consultation(call, self._own).ask(request.hosts_max)
+        return await ClusterCheck(call, self._own).ask(request.hosts_max)
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
         return await Tracing(call, self._own, call.access.sees_hosts).trace(request)

@@ -90,7 +90,7 @@ class ControlMaintenance:
         if call.store.get(objects.Node, request.node_id) is None:
             raise Refused("the host has left the cluster, and its output with it")
         await call.audit()
-        reply: maintenance.ReadMaintenanceLogReply = await call.pass_on(
+        reply: maintenance.ReadMaintenanceLogReply = await call.forward_to(
             request.node_id, "ReadMaintenanceLog", request, timeout=ANSWER_S_MAX
         )
         return reply

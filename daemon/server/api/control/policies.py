@@ -5,7 +5,7 @@ from __future__ import annotations
 import grpc
 
 from daemon.access.call import Call
-from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.network.policies.evaluation import answer_test
 from daemon.network.policies.listing import add_counts, policy_views
 from daemon.node.errors import Refused
@@ -22,7 +22,7 @@ HOST_S_MAX = 3.0
 class ControlPolicies:
     """Runs on the leader."""
 
-    def __init__(self, own: HostDoctor) -> None:
+    def __init__(self, own: DoctorAgent) -> None:
         self._own = own
 
     async def apply_policies(self, request: control.ApplyPoliciesRequest, call: Call) -> control.ApplyPoliciesReply:

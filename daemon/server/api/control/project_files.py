@@ -16,7 +16,7 @@ from proto.process.grpc_trio import call as answered
 COMPARE_S_MAX = 20.0
 
 
-class ControlShipped:
+class ControlProjectFiles:
     """Runs on the leader."""
 
     async def check_shipped(self, request: shipped.CheckShippedRequest, call: Call) -> shipped.CheckShippedReply:

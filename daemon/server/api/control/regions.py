@@ -10,7 +10,7 @@ import trio
 from daemon.access.call import Call
 from daemon.access.revocations import revocation_key
 from daemon.network.regions import pairing
-from daemon.network.regions.controller import Exchange
+from daemon.network.regions.controller import RegionController
 from daemon.network.regions.credentials import key_for, seal_tickets, tickets_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
@@ -38,7 +38,7 @@ _TOKEN_PROBLEMS = {
 
 
 class ControlRegions:
-    def __init__(self, exchange: Exchange) -> None:
+    def __init__(self, exchange: RegionController) -> None:
         self._exchange = exchange
 
     async def invite_region(self, request: api.InviteRegionRequest, call: Call) -> api.InviteRegionReply:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.access.call import Call
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.certificates import PeerKind
-from daemon.operations.rotation.controller import RotationDriver, is_absent
+from daemon.operations.rotation.controller import RotationController, is_absent
 from daemon.operations.rotation.exposed import exposed
 from daemon.operations.rotation.plan import is_running, plan_start
 from daemon.state.draft import Draft
@@ -18,7 +18,7 @@ from raft.view import whole
 class ControlRotation:
     """Runs on the leader."""
 
-    def __init__(self, driver: RotationDriver) -> None:
+    def __init__(self, driver: RotationController) -> None:
         self._driver = driver
 
     async def start_rotation(self, request: StartRotationRequest, call: Call) -> StartRotationReply:

@@ -9,7 +9,7 @@ import trio
 from daemon.access.call import Call
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
-from daemon.workloads.deploy.serving import awaits_own_certificate, concerns, judge_serving, needs_other_hosts
+from daemon.workloads.deploy.serving import awaits_own_certificate, check_app_serving, concerns, needs_other_hosts
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
 
 WAIT_S_MAX = 5.0  # for each step
@@ -37,7 +37,7 @@ class ControlServing:
         if faults():  # they may be those of the version before
             await _wait(lambda: leading.orchestrator.has_finished(revision) or not faults())
         confirmed = leading.sessions.confirmed(revision)
-        return judge_serving(store, services, faults(), confirmed)
+        return check_app_serving(store, services, faults(), confirmed)
 
 
 async def _wait(condition: Callable[[], bool]) -> None:

@@ -33,7 +33,7 @@ CHANGES_AGE_MS = 3_600_000
 REPLY_INTERVAL_S_MIN = 0.5
 REST_FACTOR = 4  # after a look, a watch rests this many times as long; busy watches slow each other down
 IDLE_REPLY_S = 15.0
-LOOK_S = 5.0  # whether a leader is known; one that is missing at two looks in a row ends the watch
+POLL_INTERVAL_S = 5.0  # whether a leader is known; one that is missing at two looks in a row ends the watch
 
 
 class ControlSummaries:
@@ -63,7 +63,7 @@ class ControlSummaries:
         sent, next_reply_s = _Sent(), 0.0
         while True:
             began_s = trio.current_time()
-            revision, reply = call.store.revision, await self._look(call, request, sent)
+            revision, reply = call.store.revision, await self._poll(call, request, sent)
             rest_s = REST_FACTOR * (trio.current_time() - began_s) if next_reply_s else 0.0
             if reply.ByteSize() or trio.current_time() >= next_reply_s:
                 reply.revision = revision
@@ -73,7 +73,7 @@ class ControlSummaries:
             await _wait_for_change(call, revision, next_reply_s)
             await call.meter.pay(1 + len(request.queries))
 
-    async def _look(self, call: Call, request: summaries.WatchRequest, sent: _Sent) -> summaries.WatchReply:
+    async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _Sent) -> summaries.WatchReply:
         reply, lists = summaries.WatchReply(), self._lists(call)
         for position, query in enumerate(request.queries):
             if (change := sent.change(position, await self._page(call, lists, query))) is not None:
@@ -137,7 +137,7 @@ async def _wait_for_change(call: Call, revision: int, until_s: float) -> None:
     """Raises Refused on a voter that is cut off, whose silence would look like a calm cluster."""
     had_leader = True
     while call.store.revision == revision and (trio.current_time() < until_s or not had_leader):
-        with trio.move_on_after(LOOK_S):
+        with trio.move_on_after(POLL_INTERVAL_S):
             await call.store.changed(revision)
             return
         if call.leader() is None and not had_leader:

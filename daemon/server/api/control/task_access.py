@@ -51,7 +51,7 @@ class ControlTaskAccess:
         ended = deepcopy(with_spec(task))
         await call.audit(task)
         ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
-        answer: control.StopTaskReply = await call.pass_on(task.node_id, "StopTask", ask)
+        answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", ask)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
         return control.StopTaskReply(task=ended, message=what_follows(ended, service, clock.unix_ms()))
@@ -75,10 +75,10 @@ class ControlTaskAccess:
             name = f"{task.app}/{task.meta.name}"
             try:
                 ask = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
-                await call.pass_on(task.node_id, "SignalTask", ask)
+                await call.forward_to(task.node_id, "SignalTask", ask)
                 reply.tasks.append(name)
             except Exception as error:
-                failures.append(f"{name}: {_words(error)}")
+                failures.append(f"{name}: {_message(error)}")
 
         await ask_each(running, signal)
         if failures:
@@ -104,9 +104,9 @@ class ControlTaskAccess:
             name = node.meta.name if node is not None else node_id
             try:
                 ask = control.ReadUsageRequest(task_ids=list(tasks))
-                answer: control.ReadUsageReply = await call.pass_on(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
+                answer: control.ReadUsageReply = await call.forward_to(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
             except Exception as error:
-                reply.silent.append(f"{name}: {_words(error)}")
+                reply.silent.append(f"{name}: {_message(error)}")
                 return
             for usage in answer.tasks:
                 task = tasks[usage.task_id]
@@ -123,7 +123,9 @@ class ControlTaskAccess:
     async def list_processes(self, request: control.ListProcessesRequest, call: Call) -> control.ListProcessesReply:
         task = _running_task(call.store, request.target)
         ask = control.ListProcessesRequest(task_id=task.meta.id)
-        reply: control.ListProcessesReply = await call.pass_on(task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX)
+        reply: control.ListProcessesReply = await call.forward_to(
+            task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX
+        )
         reply.name = f"{task.app}/{task.meta.name}"
         return reply
 
@@ -131,7 +133,7 @@ class ControlTaskAccess:
         task = call.entering(_running_task(call.store, request.target))
         await call.audit(task)
         request.task_id = task.meta.id
-        await call.pass_on(task.node_id, "CopyFrom", request, send)
+        await call.forward_to(task.node_id, "CopyFrom", request, send)
 
     async def copy_to(self, receive: Receive, call: Call) -> control.CopyToReply:
         first: control.CopyToRequest | None = await receive()
@@ -140,7 +142,7 @@ class ControlTaskAccess:
         task = call.entering(_running_task(call.store, first.start.target))
         await call.audit(task)
         first.start.task_id = task.meta.id
-        reply: control.CopyToReply = await call.pass_on(task.node_id, "CopyTo", begun(first, receive))
+        reply: control.CopyToReply = await call.forward_to(task.node_id, "CopyTo", begun(first, receive))
         return reply
 
     async def forward(self, receive: Receive, call: Call, send: Send) -> None:
@@ -156,7 +158,7 @@ class ControlTaskAccess:
                 output.connected = f"{task.app}/{task.meta.name}"
             await send(output)
 
-        await call.pass_on(task.node_id, "Forward", begun(first, receive), named)
+        await call.forward_to(task.node_id, "Forward", begun(first, receive), named)
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
@@ -206,6 +208,6 @@ def _running(task: objects.Task) -> bool:
     return task.status.state == objects.TASK_STATE_RUNNING and bool(task.node_id)
 
 
-def _words(error: Exception) -> str:
+def _message(error: Exception) -> str:
     details = getattr(error, "details", None)
     return (details() if callable(details) else "") or str(error)

@@ -31,7 +31,7 @@ from raft.view import whole
 from raft.watch import Change
 
 WATCH_INTERVAL_S_MIN = 0.1
-FOLLOW_LOOK_S = 1.0
+FOLLOW_POLL_S = 1.0
 
 
 class ControlTasks:
@@ -68,7 +68,7 @@ class ControlTasks:
                     await send(sent)
                 await trio.sleep(WATCH_INTERVAL_S_MIN)
                 node_ids = {node.meta.id for node in reply.nodes}
-                with trio.move_on_after(FOLLOW_LOOK_S):
+                with trio.move_on_after(FOLLOW_POLL_S):
                     async for batch in batches:
                         if batch.resync or any(_may_show(change, request.app, node_ids) for change in batch.changes):
                             break
@@ -88,7 +88,7 @@ class ControlTasks:
             check_debug(store, task)
             start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
         await call.audit(task)
-        await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
+        await call.forward_to(task.node_id, "Exec", begun(first, receive), send)
 
 
 def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:

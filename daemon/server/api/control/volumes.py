@@ -35,7 +35,9 @@ class ControlVolumes:
         await call.audit(volume)
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
-        reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
+        reply: messages.ImportVolumeReply = await call.forward_to(
+            volume.node_id, "ImportVolume", begun(passed, receive)
+        )
         if volume.backup_status.awaited or volume.backup_status.loading:
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
@@ -46,7 +48,7 @@ class ControlVolumes:
 
         node_id, asked = plan_export(await call.current_store(), request)
         await call.audit(lookup.find_volume(call.store, request.volume))
-        await call.pass_on(node_id, "ExportVolume", asked, send)
+        await call.forward_to(node_id, "ExportVolume", asked, send)
 
     async def change_volume(self, request: storage.ChangeVolumeRequest, call: Call) -> storage.ChangeVolumeReply:
         from daemon.workloads.commands.volumes import plan_change

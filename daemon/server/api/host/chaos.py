@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Send
-from daemon.operations.chaos.agent import HostFaults
+from daemon.operations.chaos.agent import ChaosAgent
 from proto.chaos_pb2 import HoldFaultRequest
 
 
 class ChaosApi:
-    def __init__(self, faults: HostFaults) -> None:
+    def __init__(self, faults: ChaosAgent) -> None:
         self._faults = faults
 
     async def hold_fault(self, request: HoldFaultRequest, caller: Caller, send: Send) -> None:

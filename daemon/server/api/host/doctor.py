@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from daemon.monitoring.doctor.agent import HostDoctor
+from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.node.rpc.caller import Caller
 from proto import doctor_pb2 as doctor
 from proto import host_pb2 as host
 
 
 class DoctorApi:
-    def __init__(self, doctor: HostDoctor) -> None:
+    def __init__(self, doctor: DoctorAgent) -> None:
         self._doctor = doctor
 
     async def examine(self, _request: doctor.ExamineRequest, caller: Caller) -> doctor.ExamineReply:

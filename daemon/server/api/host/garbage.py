@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from daemon.agent.garbage.agent import Collector
+from daemon.agent.garbage.agent import GarbageCollector
 from daemon.node.rpc.caller import Caller
 from proto import host_pb2 as host
 
 
 class GarbageApi:
-    def __init__(self, garbage: Collector) -> None:
+    def __init__(self, garbage: GarbageCollector) -> None:
         self._garbage = garbage
 
     async def read_space(self, request: host.ReadSpaceRequest, caller: Caller) -> host.HostSpace:

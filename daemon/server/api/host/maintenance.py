@@ -7,12 +7,12 @@ from collections.abc import Callable
 from daemon.agent.session.connection import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller, require_node
-from daemon.operations.maintenance.agent import HostMaintenance
+from daemon.operations.maintenance.agent import MaintenanceAgent
 from proto import maintenance_pb2 as maintenance
 
 
 class MaintenanceApi:
-    def __init__(self, leader: Callable[[], Leader | None], maintenance: HostMaintenance) -> None:
+    def __init__(self, leader: Callable[[], Leader | None], maintenance: MaintenanceAgent) -> None:
         self._leader = leader
         self._maintenance = maintenance
 

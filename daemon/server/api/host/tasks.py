@@ -24,7 +24,7 @@ from runtime.logs.lines import LogLines
 from runtime.logs.searching import Searches
 from runtime.runtime import Runtime
 
-LOG_LOOK_S = 0.1
+LOG_POLL_S = 0.1
 TASK_NEWS_S_MAX = 5.0  # who asks may have heard of a task before its host
 _STREAMS = {host.LOG_STREAM_BOTH: "", host.LOG_STREAM_STDOUT: "stdout", host.LOG_STREAM_STDERR: "stderr"}
 
@@ -63,7 +63,7 @@ class TasksApi:
                 comes = trio.current_time() < news_by if task is None else not ended(task)
                 if not request.follow or not comes:
                     raise refused(error) from error
-            await trio.sleep(LOG_LOOK_S)
+            await trio.sleep(LOG_POLL_S)
 
     async def exec(self, receive: Receive, caller: Caller, send: Send) -> None:
         first: host.ExecInput | None = await receive()

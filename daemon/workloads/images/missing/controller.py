@@ -22,7 +22,7 @@ from proto.process import clock
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 2.0  # for what other tenants want, while a pull goes on
+POLL_INTERVAL_S = 2.0  # for what other tenants want, while a pull goes on
 
 R = TypeVar("R")
 
@@ -35,7 +35,7 @@ class _Queue:
     tries: dict[str, Try] = field(default_factory=dict)
 
 
-class WantedPulls:
+class MissingImageController:
     """Runs on the leader (daemon/leader/leadership.py)."""
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
@@ -54,7 +54,7 @@ class WantedPulls:
                 wait_s = self._start_due(nursery)
                 if not self._busy:
                     return wait_s
-                with trio.move_on_after(LOOK_S):
+                with trio.move_on_after(POLL_INTERVAL_S):
                     await self._ended.wait()
 
     def _start_due(self, nursery: trio.Nursery) -> float:

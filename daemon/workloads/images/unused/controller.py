@@ -12,17 +12,17 @@ from proto import objects_pb2 as objects
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 300.0
-FULL_LOOK_S = 90.0  # while a disk is full: a host takes a minute until an image that left is gone from it
+POLL_INTERVAL_S = 300.0
+FULL_POLL_S = 90.0  # while a disk is full: a host takes a minute until an image that left is gone from it
 
 
-async def keep_image_ages(writer: Writer, keep_days: int) -> None:
+async def remove_unused_images(writer: Writer, keep_days: int) -> None:
     """Waits for the next look, and looks."""
-    await trio.sleep(FULL_LOOK_S)
-    waited_s = FULL_LOOK_S
-    while waited_s < LOOK_S and not writer.store.table(objects.Node).where(disk_is_full):
-        await trio.sleep(FULL_LOOK_S)
-        waited_s += FULL_LOOK_S
+    await trio.sleep(FULL_POLL_S)
+    waited_s = FULL_POLL_S
+    while waited_s < POLL_INTERVAL_S and not writer.store.table(objects.Node).where(disk_is_full):
+        await trio.sleep(FULL_POLL_S)
+        waited_s += FULL_POLL_S
     if not len(writer.store.table(objects.Image)):
         return
     leaving = await writer.commit(lambda draft: plan_image_ages(draft, keep_days))

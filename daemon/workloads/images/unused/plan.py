@@ -17,7 +17,7 @@ from proto.formats.shipped_files import is_project_files
 from raft.store import Store
 
 DAY_MS = 86_400_000
-SHIPPED_UNUSED_MS = 3_600_000  # files of a project that no revision uses: a deploy sends them before it begins
+PROJECT_FILES_UNUSED_MS = 3_600_000  # files of a project that no revision uses: a deploy sends them before it begins
 PRESSURE_UNUSED_MS_MIN = 3_600_000  # of what goes because a disk is full: it may be deployed any moment
 
 
@@ -53,7 +53,7 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
                 going[image.meta.id] = f"nothing has used it for {keep_days} days"
     for image in images:
         unused_ms = now_unix_ms - since.get(image.meta.id, now_unix_ms)
-        if is_project_files(image.meta.name) and unused_ms >= SHIPPED_UNUSED_MS:
+        if is_project_files(image.meta.name) and unused_ms >= PROJECT_FILES_UNUSED_MS:
             going[image.meta.id] = "no version of a service has these files"
     full = {node.meta.id: node.meta.name for node in store.table(objects.Node).where(disk_is_full)}
     if full:

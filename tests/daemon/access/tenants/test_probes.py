@@ -10,7 +10,7 @@ from daemon.leader.distribution.host_state import HostStates
 from daemon.monitoring.doctor.trace.ends import find_source, find_target
 from daemon.monitoring.doctor.trace.limits import check_source, checked_target, without_details
 from daemon.network.ingress.plan import ProxyView
-from daemon.network.policies.evaluation import answer_test, judge, party_of_service
+from daemon.network.policies.evaluation import answer_test, evaluate, party_of_service
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.chaos.plan import choose
@@ -45,7 +45,7 @@ def put_policy(model, tenant, direction, *peers, dry_run=False):
 def reaches(model, source, target):
     """In the kernel and in the mesh, which must agree."""
     ends = [model.web_of(tenant) for tenant in (source, target)]
-    verdict = judge(model.store, Connection(*(party_of_service(model.store, each) for each in ends), "tcp", 80))
+    verdict = evaluate(model.store, Connection(*(party_of_service(model.store, each) for each in ends), "tcp", 80))
     (task,) = model.store.table(objects.Task).by("service", ends[1].meta.id)
     view = HostView()
     view.apply(HostStates(model.store).complete(task.node_id))

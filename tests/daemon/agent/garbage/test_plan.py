@@ -194,8 +194,8 @@ def test_what_frees_room_is_named_the_largest_first() -> None:
         Item("volume", "e", "shop/db", 1, {"e": 5000 * mib}, needed_by="the cluster has them"),
         Item("volume", "f", "shop/db", 2, {"f": 5000 * mib}, needed_by="the cluster has them"),
     ]
-    words = garbage_plan.freeing_words(items, 1)
+    words = garbage_plan.format_freeing(items, 1)
     assert words.startswith("`fairway prune --logs --volumes` on this host frees room")
     assert words.endswith("volume shop/old (900 MiB), log web.1 (300 MiB), unpacked web:1 (100 MiB) and 1 more")
-    assert "most of it by volume shop/db" in garbage_plan.freeing_words(items, 2)
-    assert garbage_plan.freeing_words(items, 3) == ""
+    assert "most of it by volume shop/db" in garbage_plan.format_freeing(items, 2)
+    assert garbage_plan.format_freeing(items, 3) == ""

@@ -13,7 +13,7 @@ import trio.testing
 
 from daemon.agent.agent import Agent
 from daemon.agent.reports import Reports
-from daemon.agent.tasks.saved_state import TaskNotes
+from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.node.host.saved_view import SavedView
 from daemon.node.host.view import HostView
 from proto import host_pb2 as host
@@ -31,7 +31,7 @@ async def daemon(folder: Path, state: int, found: list[ObservedContainer]) -> As
     view, runtime, idle = HostView(), Mock(list=AsyncMock(return_value=found)), Mock()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
     agent = Agent(
-        runtime, idle, idle, idle, idle, idle, view, Reports(), SavedView(folder), TaskNotes(folder), str, int, 1
+        runtime, idle, idle, idle, idle, idle, view, Reports(), SavedView(folder), SavedTaskState(folder), str, int, 1
     )
     async with trio.open_nursery() as nursery:
         agent._host, agent._nursery = ScriptedHost(), nursery
@@ -59,7 +59,7 @@ def test_an_end_that_no_leader_heard_is_told_again(
 
 
 def test_a_half_made_container_is_made_again_unless_it_may_have_run(tmp_path: Path) -> None:
-    notes = TaskNotes(tmp_path)
+    notes = SavedTaskState(tmp_path)
     notes.note_making("a")
     assert trio.run(reported, tmp_path, objects.TASK_STATE_PREPARING, [WITHOUT_PROCESS]).ready
     notes.note_starting("a")
@@ -67,7 +67,7 @@ def test_a_half_made_container_is_made_again_unless_it_may_have_run(tmp_path: Pa
 
 
 def test_ends_are_forgotten_with_their_tasks(tmp_path: Path) -> None:
-    notes, status = TaskNotes(tmp_path), objects.TaskStatus(state=objects.TASK_STATE_EXITED)
+    notes, status = SavedTaskState(tmp_path), objects.TaskStatus(state=objects.TASK_STATE_EXITED)
     for task_id in "ab":
         notes.note_end(task_id, status)
     notes.keep_ends({"b"})

@@ -140,13 +140,13 @@ async def measure(fleet: Fleet, hosts: int) -> dict[str, float]:
         fleet.connect(f"node-host-{hosts + 1}")
         await settle()
     lost = tuple(fleet[f"host-{number}"] for number in range(10, hosts + 1, 10))
-    signs = model.heard(dict.fromkeys(fleet.hosts.keys() - {host.node_id for host in lost}, 100.0), 100.0)
+    signals = model.heard(dict.fromkeys(fleet.hosts.keys() - {host.node_id for host in lost}, 100.0), 100.0)
     with measured("loss"):
         for host in lost:
             host.session.cancel()
         while len(
             builder := transaction_of(
-                plan_liveness, Draft(model.store, now_unix_ms(), str), signs, Limits(3, 10), 100.0
+                plan_liveness, Draft(model.store, now_unix_ms(), str), signals, Limits(3, 10), 100.0
             )
         ):
             model.apply(builder)

@@ -106,9 +106,9 @@ def test_what_a_host_never_confirms_stays_bounded_and_is_still_waited_for(monkey
         assert len(tracked._open) <= 3
     assert tracked.settled("service-1") == 0
     tracked.confirm("host", 1000)  # of before a restore
-    assert not tracked.is_calm()
+    assert not tracked.is_clean()
     tracked.confirm("host", 99)
-    assert tracked.is_calm()
+    assert tracked.is_clean()
 
 
 def test_common_changes_are_settled_when_the_last_host_has_applied_them() -> None:

@@ -14,7 +14,7 @@ from daemon.leader.encryption.plan import (
     DROP_AFTER_MS,
     KEY_AGE_MS_DEFAULT,
     KEY_AGE_MS_MIN,
-    Way,
+    Mode,
     next_epoch,
     plan_encryption,
     state_at_start,
@@ -34,7 +34,7 @@ from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import transaction_of
 
 WIREGUARD, NONE = objects.ENCRYPTION_WIREGUARD, objects.ENCRYPTION_NONE
-PLAIN, TAKES_ONE, SENDS_ONE, ON = Way(), Way(0, (0, 1), 1), Way(1, (0, 1), 1), Way(1, (1,), 1)
+PLAIN, TAKES_ONE, SENDS_ONE, ON = Mode(), Mode(0, (0, 1), 1), Mode(1, (0, 1), 1), Mode(1, (1,), 1)
 
 
 @pytest.mark.parametrize(
@@ -46,28 +46,28 @@ PLAIN, TAKES_ONE, SENDS_ONE, ON = Way(), Way(0, (0, 1), 1), Way(1, (0, 1), 1), W
         (TAKES_ONE, 1, "follows ready", SENDS_ONE),
         (TAKES_ONE, 1, "follows rested", None),  # a host has no key yet
         (TAKES_ONE, 1, "rested ready", None),  # a host does not know all keys yet
-        (TAKES_ONE, CLEAR, "follows rested ready", Way(0, (0,), 1)),  # the operator changed their mind
+        (TAKES_ONE, CLEAR, "follows rested ready", Mode(0, (0,), 1)),  # the operator changed their mind
         (SENDS_ONE, 1, "follows rested ready", ON),
         (SENDS_ONE, 1, "follows ready", None),  # packets may be under way
         (SENDS_ONE, 1, "rested ready", None),  # a host may still send in the clear
-        (SENDS_ONE, CLEAR, "follows ready", Way(0, (0, 1), 1)),
-        (ON, 2, "follows", Way(1, (1, 2), 2)),
-        (Way(1, (1, 2), 2), 2, "follows ready", Way(2, (1, 2), 2)),
-        (Way(1, (1, 2), 2), 1, "follows", Way(1, (1,), 2)),  # nobody ever sent by 2
-        (Way(2, (1, 2), 2), 2, "follows rested", Way(2, (2,), 2)),
-        (Way(1, (1, 2), 2), CLEAR, "follows rested ready", Way(1, (1,), 2)),  # two at most are received
-        (ON, CLEAR, "follows", Way(1, (1, 0), 1)),
+        (SENDS_ONE, CLEAR, "follows ready", Mode(0, (0, 1), 1)),
+        (ON, 2, "follows", Mode(1, (1, 2), 2)),
+        (Mode(1, (1, 2), 2), 2, "follows ready", Mode(2, (1, 2), 2)),
+        (Mode(1, (1, 2), 2), 1, "follows", Mode(1, (1,), 2)),  # nobody ever sent by 2
+        (Mode(2, (1, 2), 2), 2, "follows rested", Mode(2, (2,), 2)),
+        (Mode(1, (1, 2), 2), CLEAR, "follows rested ready", Mode(1, (1,), 2)),  # two at most are received
+        (ON, CLEAR, "follows", Mode(1, (1, 0), 1)),
     ],
 )
-def test_each_step_waits_for_what_makes_it_safe(way: Way, goal: int, conditions: str, after: Way | None) -> None:
+def test_each_step_waits_for_what_makes_it_safe(way: Mode, goal: int, conditions: str, after: Mode | None) -> None:
     held = {name: name in conditions.split() for name in ("follows", "rested", "ready")}
     assert step(way, goal, **held) == after
 
 
 @pytest.mark.parametrize(
-    ("way", "epoch"), [(PLAIN, 1), (Way(0, (0,), 4), 5), (ON, 2), (Way(1, (1,), 2), 4), (Way(2, (2,), 3), 5)]
+    ("way", "epoch"), [(PLAIN, 1), (Mode(0, (0,), 4), 5), (ON, 2), (Mode(1, (1,), 2), 4), (Mode(2, (2,), 3), 5)]
 )
-def test_an_epoch_is_new_and_has_a_device_of_its_own(way: Way, epoch: int) -> None:
+def test_an_epoch_is_new_and_has_a_device_of_its_own(way: Mode, epoch: int) -> None:
     assert next_epoch(way) == epoch
 
 
@@ -77,7 +77,7 @@ class ModelHost:
 
     node_id: str
     revision: int = 0
-    way: Way = PLAIN
+    way: Mode = PLAIN
     known: dict[str, set[int]] = field(default_factory=dict)
     up: bool = True
     able: bool = True
@@ -104,7 +104,7 @@ class Cluster:
         return next(iter(self.model.store.table(objects.Cluster)))
 
     @property
-    def way(self) -> Way:
+    def way(self) -> Mode:
         return way_of(self.stored.encryption)
 
     def ask(self, **request: object) -> None:
@@ -177,14 +177,14 @@ def test_a_cluster_goes_to_encryption_to_new_keys_and_back() -> None:
     assert cluster.way == ON
     cluster.ask(rotate=True)
     cluster.settle()
-    assert cluster.way == Way(2, (2,), 2)
+    assert cluster.way == Mode(2, (2,), 2)
     assert not cluster.stored.encryption.rotation_asked
     cluster.model.now_unix_ms += KEY_AGE_MS_DEFAULT
     cluster.settle()
-    assert cluster.way == Way(3, (3,), 3), "old keys are replaced without being asked to"
+    assert cluster.way == Mode(3, (3,), 3), "old keys are replaced without being asked to"
     cluster.ask(encryption=NONE)
     cluster.settle()
-    assert cluster.way == Way(0, (0,), 3)
+    assert cluster.way == Mode(0, (0,), 3)
     assert all(not node.network.keys for node in cluster.model.store.table(objects.Node))
 
 
@@ -251,7 +251,7 @@ def test_a_host_that_cannot_encrypt_any_more_does_not_keep_the_others_from_new_k
     cluster.hosts["node-host-2"].able = False
     cluster.ask(rotate=True)
     cluster.settle()
-    assert cluster.way == Way(2, (2,), 2)
+    assert cluster.way == Mode(2, (2,), 2)
     assert "host-2 cannot encrypt and gets no tasks" in cluster.words()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.leader.feature_level.plan import next_level, plan_level, too_old
-from daemon.leader.liveness.plan import Limits, Signs, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, plan_liveness
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.voters.plan import plan_voters
 from daemon.state.draft import Draft
@@ -94,8 +94,10 @@ def test_a_host_that_is_kept_out_is_down_and_its_message_says_why() -> None:
     store = store_with(2, a=(2, UP), b=(1, UP))
 
     def planned(why: str) -> TransactionBuilder:
-        signs = Signs({"a": 10.0}, 0.0, {"b": 10.0}, {"b": why})  # its kernel answers, which changes nothing
-        return transaction_of(plan_liveness, Draft(store, 5, str), signs, Limits(down_s=3.0, restart_s=10.0), 10.0)
+        signals = LivenessSignals(
+            {"a": 10.0}, 0.0, {"b": 10.0}, {"b": why}
+        )  # its kernel answers, which changes nothing
+        return transaction_of(plan_liveness, Draft(store, 5, str), signals, Limits(down_s=3.0, restart_s=10.0), 10.0)
 
     store.apply(planned("b is too old").build("down", "leader", 5), 2)
     node = store.get(objects.Node, "b")

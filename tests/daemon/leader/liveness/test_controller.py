@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from daemon.leader.liveness import plan as liveness_plan
-from daemon.leader.liveness.controller import IN_TURN_HOSTS, Liveness
+from daemon.leader.liveness.controller import IN_TURN_HOSTS, LivenessController
 from daemon.leader.liveness.plan import Limits, is_blind, plan_liveness
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -40,7 +40,7 @@ def states_at(times_s: list[float], address: str, heard_s: float, count: int = 1
         writer, found = SimpleNamespace(store=model.store, commit=commit), []
         async with trio.open_nursery() as nursery:
             old_builds = dict.fromkeys(heard, 0.0)
-            liveness = Liveness(
+            liveness = LivenessController(
                 writer, Limits(3.0, 10.0), lambda: now_s, nursery, heard, {}, False, Sockets(), old_builds
             )
             for time_s in times_s:
@@ -81,7 +81,7 @@ class Fleet:
         self.heard, self.heartbeats_s = {}, {}
         self.silent: set[str] = set()
         self.kernels_answer = False
-        self.liveness = Liveness(
+        self.liveness = LivenessController(
             self, self.limits, lambda: self.now_s, nursery, self.heard, {}, False, self, self.heartbeats_s
         )
 
@@ -121,7 +121,7 @@ def test_judging_the_suspects_leaves_nothing_for_a_look_at_all_hosts(
                 liveness, draft = fleet.liveness, Draft(fleet.store, fleet.model.now_unix_ms, str)
                 hold = liveness.hold_left_s(), is_blind(liveness._hold, fleet.limits, fleet.now_s)
                 assert not len(
-                    transaction_of(plan_liveness, draft, liveness._signs, fleet.limits, fleet.now_s, None, *hold)
+                    transaction_of(plan_liveness, draft, liveness._signals, fleet.limits, fleet.now_s, None, *hold)
                 )
                 seen |= {node.state for node in fleet.store.table(objects.Node)}
         assert {READY, DOWN} <= seen
@@ -137,8 +137,8 @@ def test_a_calm_round_judges_few_hosts_however_many_are_up_or_down(monkeypatch: 
             for _ in range(6):
                 await fleet.second()
             assert Counter(node.state for node in fleet.store.table(objects.Node)) == {READY: 200, DOWN: 50}
-            real = liveness_plan._judged
-            monkeypatch.setattr(liveness_plan, "_judged", lambda *given: judged.append(1) or real(*given))
+            real = liveness_plan._evaluate
+            monkeypatch.setattr(liveness_plan, "_evaluate", lambda *given: judged.append(1) or real(*given))
             await fleet.liveness.work()
             assert len(judged) <= IN_TURN_HOSTS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.liveness.plan import Limits, Signs, calm_s, falling_silent, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, falling_silent, idle_wait_s, plan_liveness
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
@@ -48,8 +48,8 @@ def test_states_follow_what_was_heard(state: int, heard_s: float | None, now_s: 
     model = ClusterModel(0)
     one_node(model, state)
     heard = {} if heard_s is None else {"node-a": heard_s}
-    signs = Signs(heard, 100.0, unanswered_s={"node-a": now_s})
-    builder = transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, now_s)
+    signals = LivenessSignals(heard, 100.0, unanswered_s={"node-a": now_s})
+    builder = transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signals, LIMITS, now_s)
     assert len(builder) == (0 if expected == state else 1)
     if len(builder):
         model.apply(builder)
@@ -76,16 +76,16 @@ def test_a_host_whose_kernel_answers_has_longer(
     model = ClusterModel(0)
     one_node(model, state)
     heard = {} if heard_s is None else {"node-a": heard_s}
-    signs = Signs(heard, 100.0, {"node-a": answered_s}, unanswered_s={"node-a": now_s})
-    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, now_s))
+    signals = LivenessSignals(heard, 100.0, {"node-a": answered_s}, unanswered_s={"node-a": now_s})
+    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signals, LIMITS, now_s))
     assert state_of(model) == expected
 
 
 def test_a_probe_that_failed_before_the_last_report_takes_no_host_down() -> None:
     model = ClusterModel(0)
     one_node(model, READY)
-    signs = Signs({"node-a": 105.0}, 100.0, unanswered_s={"node-a": 104.0})
-    assert len(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, 110.0)) == 0
+    signals = LivenessSignals({"node-a": 105.0}, 100.0, unanswered_s={"node-a": 104.0})
+    assert len(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signals, LIMITS, 110.0)) == 0
 
 
 def test_the_tasks_of_a_silent_host_are_kept() -> None:
@@ -93,8 +93,8 @@ def test_the_tasks_of_a_silent_host_are_kept() -> None:
     model.deploy(app_spec(web=service_spec(2)))
     model.settle()
     (node,) = model.store.table(objects.Node)
-    signs = Signs({}, 0.0, {node.meta.id: 4.0})
-    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, LIMITS, 4.0))
+    signals = LivenessSignals({}, 0.0, {node.meta.id: 4.0})
+    model.apply(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signals, LIMITS, 4.0))
     (node,) = model.store.table(objects.Node)
     assert node.state == SILENT and "its fairwayd does not" in node.state_message
     assert all(task.status.ready for task in model.tasks())
@@ -105,14 +105,14 @@ def test_the_tasks_of_a_silent_host_are_kept() -> None:
 def test_who_falls_silent_is_asked_before_it_counts_as_down() -> None:
     model = ClusterModel(0)
     one_node(model, READY)
-    signs = Signs({"node-a": 100.0}, 90.0)
-    assert falling_silent(model.store, signs, LIMITS, 101.4) == []
-    assert [node.meta.id for node in falling_silent(model.store, signs, LIMITS, 101.6)] == ["node-a"]
+    signals = LivenessSignals({"node-a": 100.0}, 90.0)
+    assert falling_silent(model.store, signals, LIMITS, 101.4) == []
+    assert [node.meta.id for node in falling_silent(model.store, signals, LIMITS, 101.6)] == ["node-a"]
     down = objects.Node()
     down.CopyFrom(next(iter(model.store.table(objects.Node))))
     down.state = DOWN
     model.apply(TransactionBuilder().update(down))
-    assert falling_silent(model.store, signs, LIMITS, 101.6) == []
+    assert falling_silent(model.store, signals, LIMITS, 101.6) == []
 
 
 def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
@@ -127,7 +127,11 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
     (node,) = model.store.table(objects.Node)
     assert node.state_message == "not heard of for more than 3 s"
     assert (
-        len(transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), Signs({}, 0.0), LIMITS, 11.0))
+        len(
+            transaction_of(
+                plan_liveness, Draft(model.store, model.now_unix_ms, str), LivenessSignals({}, 0.0), LIMITS, 11.0
+            )
+        )
         == 0
     )
 
@@ -138,4 +142,4 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
 def test_hosts_are_left_alone_until_one_can_be_falling_silent(state: int, heard_s: float, expected_s: float) -> None:
     model = ClusterModel(0)
     one_node(model, state)
-    assert calm_s(model.store, Signs({"node-a": heard_s}, 100.0), LIMITS, 100.5) == expected_s
+    assert idle_wait_s(model.store, LivenessSignals({"node-a": heard_s}, 100.0), LIMITS, 100.5) == expected_s

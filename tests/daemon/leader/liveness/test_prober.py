@@ -6,7 +6,7 @@ import socket
 
 import trio
 
-from daemon.leader.liveness.prober import KNOCKS_AT_ONCE_MAX, Knocking
+from daemon.leader.liveness.prober import PROBES_AT_ONCE_MAX, HostProber
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
 
@@ -48,14 +48,14 @@ async def many_silent_hosts() -> None:
         nobody.bind(("127.0.0.1", 0))
         nodes = [
             objects.Node(meta=objects.Meta(id=f"n{i}"), address="127.0.0.1", api_port=nobody.getsockname()[1])
-            for i in range(KNOCKS_AT_ONCE_MAX + 5)
+            for i in range(PROBES_AT_ONCE_MAX + 5)
         ]
-        knocking = Knocking(lambda: 7.0, 3.0, Sockets())
+        prober = HostProber(lambda: 7.0, 3.0, Sockets())
         async with trio.open_nursery() as nursery:
-            knocking.knock(nursery, nodes)
-            knocking.knock(nursery, nodes)
-            assert len(nursery.child_tasks) == KNOCKS_AT_ONCE_MAX
-        assert set(knocking.answered_s.values()) == {7.0} and len(knocking.answered_s) == KNOCKS_AT_ONCE_MAX
+            prober.probe_hosts(nursery, nodes)
+            prober.probe_hosts(nursery, nodes)
+            assert len(nursery.child_tasks) == PROBES_AT_ONCE_MAX
+        assert set(prober.answered_s.values()) == {7.0} and len(prober.answered_s) == PROBES_AT_ONCE_MAX
         async with trio.open_nursery() as nursery:
-            knocking.knock(nursery, nodes)
-        assert len(knocking.answered_s) == len(nodes)
+            prober.probe_hosts(nursery, nodes)
+        assert len(prober.answered_s) == len(nodes)

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.state.draft import Draft
 from daemon.state.task_steps import create_task
 from daemon.workloads.commands.services import plan_remove_app
@@ -23,7 +23,7 @@ from tests.simulated.world.injection import break_planner
 @pytest.fixture
 def model() -> ClusterModel:
     made = ClusterModel()
-    made.agenda = Agenda(made.store, math.inf, RoundFaultBoundary("orchestrator"))
+    made.work_queue = WorkQueue(made.store, math.inf, RoundFaultBoundary("orchestrator"))
     return made
 
 
@@ -97,7 +97,7 @@ def test_a_floating_address_that_cannot_be_placed_holds_up_no_other(
     model.settle()
     held = model.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
     assert [lease.meta.name for lease in held] == ["floating/192.0.2.101"]
-    assert list(model.agenda.boundary.faults) == [model.service("odd").meta.id]
+    assert list(model.work_queue.boundary.faults) == [model.service("odd").meta.id]
     assert len(model.serving()) == 2
 
 
@@ -113,4 +113,4 @@ def test_a_drain_stops_the_other_tasks_with_volumes(
     model.change_node("host-1", availability=objects.AVAILABILITY_DRAINING)
     model.settle()
     assert [task.app for task in model.serving()] == ["odd"]
-    assert list(model.agenda.boundary.faults) == [model.service("odd").meta.id]
+    assert list(model.work_queue.boundary.faults) == [model.service("odd").meta.id]

@@ -15,7 +15,7 @@ from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.plan import plan
 from daemon.leader.orchestration.sweep import Sweep
-from daemon.leader.orchestration.work_queue import Agenda
+from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.quota import Quotas
@@ -171,11 +171,11 @@ class Operator:
         return self.draw.choice(sorted(node.meta.name for node in self.model.store.table(objects.Node)))
 
 
-def one_pass(model: ClusterModel, agenda: Agenda, commits: bool = True) -> Pass:
-    planned = run_pass(agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
+def one_pass(model: ClusterModel, work_queue: WorkQueue, commits: bool = True) -> Pass:
+    planned = run_pass(work_queue.plan, Draft(model.store, model.now_unix_ms, model.new_id))
     if commits:
         model.apply(planned.builder)
-        agenda.committed(planned)
+        work_queue.committed(planned)
     return planned
 
 
@@ -228,15 +228,17 @@ def test_small_slices_and_failed_commits_leave_no_work(seed: int, monkeypatch: p
     monkeypatch.setattr(sweeping, "WEIGHT_MAX", 7)
     monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 12)
     operator = Operator(seed)
-    draw, model, agenda = operator.draw, operator.model, Agenda(operator.model.store, slice_weight_max=1)
-    sweep = Sweep(model.store, agenda)
+    draw, model, work_queue = operator.draw, operator.model, WorkQueue(operator.model.store, slice_weight_max=1)
+    sweep = Sweep(model.store, work_queue)
     for _ in range(30):
         for _ in range(draw.randint(1, 4)):
             draw.choice([operator.act, model.host_step])()
-            one_pass(model, agenda, commits=draw.random() < 0.8)
+            one_pass(model, work_queue, commits=draw.random() < 0.8)
             assert sweep.step(model.now_unix_ms) == []
         for _ in range(200):
-            if not (one_pass(model, agenda).builder or agenda.in_round or agenda.due(model.now_unix_ms).services):
+            if not (
+                one_pass(model, work_queue).builder or work_queue.in_round or work_queue.due(model.now_unix_ms).services
+            ):
                 break
         monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 1000)
         assert (
@@ -291,14 +293,14 @@ def test_the_sweep_finds_what_the_agenda_has_missed_and_has_it_done() -> None:
     model = ClusterModel()
     model.deploy(app_spec(web=service_spec(150)))
     model.settle()
-    sweep = Sweep(model.store, model.agenda)
+    sweep = Sweep(model.store, model.work_queue)
     assert swept(sweep, model.now_unix_ms) == []
     model.apply(TransactionBuilder().delete(model.tasks()[-1]))
-    planned = one_pass(model, model.agenda, commits=False)
-    model.agenda.committed(planned)  # though it was not
-    assert not one_pass(model, model.agenda).builder
+    planned = one_pass(model, model.work_queue, commits=False)
+    model.work_queue.committed(planned)  # though it was not
+    assert not one_pass(model, model.work_queue).builder
     assert len(swept(sweep, model.now_unix_ms)) == 1
-    one_pass(model, model.agenda)
+    one_pass(model, model.work_queue)
     assert len(model.hosts()) == 150
 
 
@@ -314,15 +316,15 @@ def test_more_jobs_than_a_pass_may_change_hold_up_nothing(monkeypatch: pytest.Mo
 
 def test_a_restart_does_not_wait_for_a_long_round() -> None:
     model = filled(3, 1, 1)
-    agenda = Agenda(model.store, slice_weight_max=20)
-    one_pass(model, agenda)
+    work_queue = WorkQueue(model.store, slice_weight_max=20)
+    one_pass(model, work_queue)
     model.deploy(app_spec("many", **{f"s{number}": service_spec(0) for number in range(100)}))
-    one_pass(model, agenda)
+    one_pass(model, work_queue)
     restart(model)
     for _ in range(6):
         model.now_unix_ms += 1_000
-        one_pass(model, agenda)
-    assert agenda.in_round
+        one_pass(model, work_queue)
+    assert work_queue.in_round
     assert [task.attempt for task in model.alive() if task.node_id] == [1]
 
 
@@ -340,7 +342,7 @@ def filled(hosts: int, services: int, replicas: int) -> ClusterModel:
     for number in range(services):
         model.deploy(app_spec(f"app{number}", web=service_spec(replicas, resources=reserving)))
     for _ in range(3):
-        while one_pass(model, model.agenda).builder:
+        while one_pass(model, model.work_queue).builder:
             model.host_step()
         model.now_unix_ms += 1_100
     return model
@@ -352,9 +354,9 @@ def lines_for(model: ClusterModel, change: Callable[[ClusterModel], object]) -> 
     lines = 0
     for _ in range(5):
         with counted() as work:
-            planned = run_pass(model.agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
+            planned = run_pass(model.work_queue.plan, Draft(model.store, model.now_unix_ms, model.new_id))
         model.apply(planned.builder)
-        model.agenda.committed(planned)
+        model.work_queue.committed(planned)
         lines += work.lines
         model.host_step()
         model.now_unix_ms += 1_100
@@ -377,9 +379,9 @@ def test_the_work_for_a_change_does_not_grow_with_the_cluster() -> None:
 
 def lines_of_a_pass(model: ClusterModel) -> int:
     with counted() as work:
-        planned = run_pass(model.agenda.plan, Draft(model.store, model.now_unix_ms, model.new_id))
+        planned = run_pass(model.work_queue.plan, Draft(model.store, model.now_unix_ms, model.new_id))
     model.apply(planned.builder)
-    model.agenda.committed(planned)
+    model.work_queue.committed(planned)
     return work.lines
 
 
@@ -393,7 +395,7 @@ def test_tasks_that_a_pass_has_nothing_to_do_for_cost_it_a_few_lines(kind: str) 
             model.completes = lambda task: task.slot > 2
         model.deploy(app_spec("app0", web=spec))
         for _ in range(6):
-            while one_pass(model, model.agenda).more:
+            while one_pass(model, model.work_queue).more:
                 pass
             model.host_step()
             model.now_unix_ms += 1_100

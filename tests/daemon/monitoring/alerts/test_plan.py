@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.monitoring.alerts import plan as alerts_plan
 from daemon.monitoring.alerts.log_lines import shown_line
-from daemon.monitoring.alerts.plan import Durations, Look, plan_alerts
+from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
 from daemon.monitoring.alerts.problems import Problem
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -25,7 +25,7 @@ class Leader:
         for _ in range(seconds // 5):
             self.now_s, self.clock_ms = self.now_s + 5, self.clock_ms + 5000
             self.durations.note(found, store.table(Alert), self.now_s, self.clock_ms)
-            look = Look(found, self.durations, self.now_s)
+            look = Observation(found, self.durations, self.now_s)
             if builder := transaction_of(plan_alerts, Draft(store, self.clock_ms, self.model.new_id), look, {}):
                 self.model.apply(builder)
                 self.writes += 1

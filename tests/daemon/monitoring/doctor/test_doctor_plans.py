@@ -11,9 +11,9 @@ import pytest
 from daemon.leader.reports.conditions import CONDITIONS_MAX, merged
 from daemon.leader.reports.plan import plan_reports
 from daemon.monitoring.doctor.findings.cluster import Answer, ClusterFacts, cluster_findings
-from daemon.monitoring.doctor.findings.host import HostFacts, drift_in_words, host_findings
+from daemon.monitoring.doctor.findings.host import HostFacts, format_drift, host_findings
 from daemon.node.host.facts import Disk
-from daemon.node.host.other_programs import Neighbours
+from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.metrics import LABEL_SETS_MAX, Registry
 from daemon.state.draft import Draft
 from net.differences import DEVICE, Difference
@@ -96,12 +96,17 @@ def test_a_host_that_is_well_has_no_findings() -> None:
             "table inet x, chain y",
         ),
         ({"ports_taken": ["80/tcp (nginx)"]}, "WARNING", "published ports", "(nginx)"),
-        ({"neighbours": Neighbours(networks_hidden=("10.1.0.0/16",))}, "ERROR", "address pools", "does not reach 10.1"),
-        ({"neighbours": Neighbours(networks_partly_hidden=("10.0.0.0/8",))}, "INFO", "address pools", "10.0.0.0/8"),
-        ({"neighbours": Neighbours(saved_firewalls=("/etc/x",))}, "ERROR", "saved firewall", "/etc/x was saved"),
-        ({"neighbours": Neighbours(stale_firewalls=("/etc/x",))}, "WARNING", "saved firewall", "/etc/x holds"),
-        ({"neighbours": Neighbours(("7443/tcp (x)",)), "member": False}, "ERROR", "ports", "7443/tcp (x)"),
-        ({"neighbours": Neighbours((), ("10.1.0.0/16",)), "member": False}, "INFO", "address pools", "10.1.0.0/16"),
+        (
+            {"neighbours": OtherPrograms(networks_hidden=("10.1.0.0/16",))},
+            "ERROR",
+            "address pools",
+            "does not reach 10.1",
+        ),
+        ({"neighbours": OtherPrograms(networks_partly_hidden=("10.0.0.0/8",))}, "INFO", "address pools", "10.0.0.0/8"),
+        ({"neighbours": OtherPrograms(saved_firewalls=("/etc/x",))}, "ERROR", "saved firewall", "/etc/x was saved"),
+        ({"neighbours": OtherPrograms(stale_firewalls=("/etc/x",))}, "WARNING", "saved firewall", "/etc/x holds"),
+        ({"neighbours": OtherPrograms(("7443/tcp (x)",)), "member": False}, "ERROR", "ports", "7443/tcp (x)"),
+        ({"neighbours": OtherPrograms((), ("10.1.0.0/16",)), "member": False}, "INFO", "address pools", "10.1.0.0/16"),
         ({"filters_in_the_way": ["table ip x"], "member": False}, "INFO", "packet filters", "table ip x"),
         ({"raft_error": "the disk failed"}, "ERROR", "consensus", "the disk failed"),
         ({"loops_failing": [("encryption", 1, "x"), ("voters", 90, "no majority")]}, "ERROR", "leader", '"voters" has'),
@@ -121,7 +126,7 @@ def test_what_is_wrong_with_a_host_is_one_finding_with_advice(
 
 def test_differences_are_named_once_devices_first() -> None:
     words = ["had to add route x"] * 3 + [Difference(DEVICE, "missing device fwx0"), "had to add route y"]
-    assert drift_in_words(words) == ["missing device fwx0", "had to add route x (3 times)", "had to add route y"]
+    assert format_drift(words) == ["missing device fwx0", "had to add route x (3 times)", "had to add route y"]
 
 
 def node(name: str, state: objects.NodeState.ValueType = objects.NODE_STATE_READY) -> objects.Node:

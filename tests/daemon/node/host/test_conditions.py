@@ -14,7 +14,7 @@ import trio
 
 from daemon.agent.conditions import ClockWatch, ConditionAgent
 from daemon.agent.reports import Reports
-from daemon.leader.orchestration.balancing.eviction import LEAVE_AFTER_MS, plan_relief
+from daemon.leader.orchestration.balancing.eviction import LEAVE_AFTER_MS, plan_eviction
 from daemon.leader.orchestration.placement.queue import STARTING_A_HOST_MAX
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.node.host.conditions import (
@@ -199,12 +199,12 @@ def test_a_host_with_busy_cpus_takes_tasks() -> None:
     assert model.hosts() == ["host-1"]
 
 
-def relieve(model: ClusterModel, seconds: int) -> list[int]:
+def evict(model: ClusterModel, seconds: int) -> list[int]:
     """For so long; how many tasks were on their way at each moment, and never one less serving than before."""
     serving = Counter(task.service for task in model.serving())
     at_once = []
     for _ in range(seconds):
-        builder = transaction_of(plan_relief, Draft(model.store, model.now_unix_ms, model.new_id))
+        builder = transaction_of(plan_eviction, Draft(model.store, model.now_unix_ms, model.new_id))
         if len(builder):
             model.apply(builder)
         model.plan()
@@ -223,9 +223,9 @@ def test_tasks_leave_such_a_host_a_few_at_a_time_after_a_while() -> None:
     model.settle()
     before = Counter(model.hosts())
     troubled(model, "host-2", ago_ms=LEAVE_AFTER_MS - 20_000)
-    relieve(model, 15)
+    evict(model, 15)
     assert Counter(model.hosts()) == before
-    at_once = relieve(model, 120)
+    at_once = evict(model, 120)
     assert 1 <= max(at_once) <= 2
     left = [task.service for task in model.alive() if model.node_of(task).meta.name == "host-2"]
     assert set(left) <= {"db"}
@@ -241,13 +241,13 @@ def test_nothing_leaves_where_most_hosts_are_in_trouble_or_it_may_stay() -> None
     before = Counter(model.hosts())
     for host in ("host-1", "host-2", "host-3"):
         troubled(model, host)
-    relieve(model, 20)
+    evict(model, 20)
     assert Counter(model.hosts()) == before
     for host in ("host-1", "host-2", "host-3"):
         well(model, host)
     troubled(model, "host-3", CLOCK)
     assert CLOCK not in LEAVING
-    relieve(model, 20)
+    evict(model, 20)
     assert Counter(model.hosts()) == before
 
 

@@ -41,7 +41,7 @@ def test_a_refusal_that_is_passed_on_stays_the_same(tmp_path: Path, refused: Ref
     async def refuse(_request: bytes, context: Any) -> None:
         await abort(context, refused)
 
-    async def pass_on(_request: bytes, context: Any) -> None:
+    async def forward_to(_request: bytes, context: Any) -> None:
         try:
             await channel.unary_unary("/test/Refuse")(b"")
         except AioRpcError as error:
@@ -50,7 +50,7 @@ def test_a_refusal_that_is_passed_on_stays_the_same(tmp_path: Path, refused: Ref
     async def body() -> None:
         nonlocal channel
         server = grpc.aio.server()
-        methods = {"Refuse": refuse, "PassOn": pass_on}
+        methods = {"Refuse": refuse, "PassOn": forward_to}
         handlers = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in methods.items()}
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("test", handlers),))
         server.add_insecure_port(f"unix:{tmp_path}/s")

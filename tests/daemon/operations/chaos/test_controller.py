@@ -29,7 +29,7 @@ class World:
         self.model.settle()
         self.hit: list[str] = []
         self.meanwhile: Callable[[], object] = lambda: None
-        self.context = Mock(store=self.model.store, under_experiment=set(), pass_on=self._pass_on, node_name=str)
+        self.context = Mock(store=self.model.store, under_experiment=set(), forward_to=self._pass_on, node_name=str)
         self.context.audit = AsyncMock()
         self.context.current_store = AsyncMock(return_value=self.model.store)
 

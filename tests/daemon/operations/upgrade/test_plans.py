@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from daemon.agent.project_file_access import may_read
 from daemon.leader.feature_level.plan import next_level
-from daemon.leader.liveness.plan import Limits, Signs, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, plan_liveness
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.node.errors import Refused
 from daemon.operations.maintenance.safety import Consensus, host_obstacles
@@ -102,9 +102,11 @@ def test_all_must_work_that_worked_before(before: Status | None, now: Status | N
 def test_a_host_has_time_to_go_back(upgrading: bool, silent_s: float, kernel_answers: bool, state: int) -> None:
     model = ClusterModel(1)
     report(model, DaemonLife(upgrading=upgrading, stop=DaemonLife.STOP_DAEMON))
-    signs = Signs({}, 0.0, {node_of(model).meta.id: silent_s}) if kernel_answers else model.heard({}, silent_s)
+    signals = (
+        LivenessSignals({}, 0.0, {node_of(model).meta.id: silent_s}) if kernel_answers else model.heard({}, silent_s)
+    )
     model.apply(
-        transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signs, Limits(3, 10), silent_s)
+        transaction_of(plan_liveness, Draft(model.store, model.now_unix_ms, str), signals, Limits(3, 10), silent_s)
     )
     assert node_of(model).state == state
 

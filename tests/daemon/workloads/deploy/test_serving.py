@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.host.conditions import PROXY
-from daemon.workloads.deploy.serving import concerns, judge_serving
+from daemon.workloads.deploy.serving import check_app_serving, concerns
 from proto import objects_pb2 as objects
 from proto.faults_pb2 import CheckServingReply, PlannerFault
 from raft.transaction import TransactionBuilder
@@ -52,7 +52,7 @@ def test_an_app_is_served_when_a_host_serves_it_and_the_others_are_named(
     model = ClusterModel(len(hosts))
     for number, fields in enumerate(hosts, 1):
         model.change_node(f"host-{number}", **fields)
-    reply = judge_serving(model.store, [service], [], {f"node-host-{number}" for number in confirmed})
+    reply = check_app_serving(model.store, [service], [], {f"node-host-{number}" for number in confirmed})
     assert reply.state == state
     assert said in (text := "; ".join(reply.warnings if state == SERVED else reply.errors))
     assert bool(said) == bool(text)
@@ -61,7 +61,7 @@ def test_an_app_is_served_when_a_host_serves_it_and_the_others_are_named(
 @pytest.mark.parametrize(("blocking", "state"), [(True, FAILED), (False, SERVED)])
 def test_only_a_fault_that_keeps_the_app_from_working_fails_the_deploy(blocking: bool, state: int) -> None:
     fault = PlannerFault(subject_kind="service", subject="shop/web", planner="proxy", error="no", blocking=blocking)
-    reply = judge_serving(ClusterModel(1).store, [PLAIN], [fault], ())
+    reply = check_app_serving(ClusterModel(1).store, [PLAIN], [fault], ())
     assert reply.state == state
     assert [*reply.errors, *reply.warnings] == ["service shop/web cannot be planned (proxy): no"]
 

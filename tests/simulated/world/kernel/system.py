@@ -14,7 +14,7 @@ from daemon.node.host.conditions import Readings
 from daemon.node.host.counters import HostCounters
 from daemon.node.host.description import capacity, fairway_version, own_permissions
 from daemon.node.host.facts import Disk
-from daemon.node.host.other_programs import Neighbours, own_ports
+from daemon.node.host.other_programs import OtherPrograms, own_ports
 from daemon.node.host.system import Survey, Usage
 from net.features import HOST_NETWORK
 from net.neighbours.networks import HostNetwork
@@ -138,7 +138,7 @@ class SimulatedSystem:
         return Survey(
             missing_features=tuple(self.missing),
             address_missing=address not in ("", self._host.address),
-            neighbours=Neighbours(ports_taken=() if pools else self.own_ports_taken()),
+            neighbours=OtherPrograms(ports_taken=() if pools else self.own_ports_taken()),
         )
 
     def containerd_error(self) -> str:

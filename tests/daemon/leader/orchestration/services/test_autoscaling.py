@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.autoscaler import look, plan_autoscale
+from daemon.leader.autoscaler import plan_autoscale, recommend
 from daemon.leader.orchestration.placement.explain import why
 from daemon.leader.orchestration.services.autoscale import History
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
@@ -51,7 +51,7 @@ class Scaled(ClusterModel):
         share = total // max(len(serving), 1)
         loads = {task.meta.id: TaskLoad(clients=share, clients_known=True) for task in serving}
         self.now_unix_ms += 10_000
-        asking = look(self.store, loads, self.histories, self.now_unix_ms)
+        asking = recommend(self.store, loads, self.histories, self.now_unix_ms)
         builder = transaction_of(
             plan_autoscale, Draft(self.store, self.now_unix_ms, str), asking, self.histories, self.now_unix_ms
         )

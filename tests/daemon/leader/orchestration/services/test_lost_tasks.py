@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from daemon.leader.distribution.host_state import HostStates
-from daemon.leader.liveness.plan import Limits, Signs, falling_silent, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, falling_silent, plan_liveness
 from daemon.leader.orchestration.services.lost_tasks import REPORT_WAIT_MS_MAX
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.reports.task_status import StatusMerge
@@ -41,17 +41,19 @@ class Hosts:
             model.change_node(node.meta.name, description={"feature_level": DATA_LEVEL})
         self.running = {task.meta.id: task for task in model.tasks() if task.status.state == RUNNING}
 
-    def signs(self, answering: bool) -> Signs:
+    def signals(self, answering: bool) -> LivenessSignals:
         ids = {node.meta.id for node in self.model.store.table(objects.Node)}
         probed = dict.fromkeys(self.away, 100.0)
         heard = {each: 50.0 if each in self.away else 100.0 for each in ids}
-        return Signs(heard, 0.0, answered_s=probed if answering else {}, unanswered_s={} if answering else probed)
+        return LivenessSignals(
+            heard, 0.0, answered_s=probed if answering else {}, unanswered_s={} if answering else probed
+        )
 
     def judge(self, answering: bool = False) -> None:
         model = self.model
         if len(
             builder := transaction_of(
-                plan_liveness, Draft(model.store, model.now_unix_ms, str), self.signs(answering), LIMITS, 100.0
+                plan_liveness, Draft(model.store, model.now_unix_ms, str), self.signals(answering), LIMITS, 100.0
             )
         ):
             model.apply(builder)
@@ -284,9 +286,9 @@ def test_the_last_endpoints_stay_while_the_host_answers() -> None:
     assert ready_endpoints(model) == before, "without a gap"
     hosts.run()
     assert ready_endpoints(model) == before
-    assert [node.meta.name for node in falling_silent(model.store, hosts.signs(True), LIMITS, 100.0)] == ["host-1"]
+    assert [node.meta.name for node in falling_silent(model.store, hosts.signals(True), LIMITS, 100.0)] == ["host-1"]
     hosts.judge(answering=False)
-    assert not list(endpoints(model.store)) and not falling_silent(model.store, hosts.signs(False), LIMITS, 100.0)
+    assert not list(endpoints(model.store)) and not falling_silent(model.store, hosts.signals(False), LIMITS, 100.0)
 
 
 def test_the_last_endpoint_stays_until_its_replacement_is_ready() -> None:

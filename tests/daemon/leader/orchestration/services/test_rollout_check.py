@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.canary import BAD_MS_MAX, Judge
-from daemon.leader.orchestration.services.canary import look_at
+from daemon.leader.canary import BAD_MS_MAX, CanaryHistory
+from daemon.leader.orchestration.services.canary import evaluate_canary
 from daemon.state.endpoints import frontends
 from daemon.state.services import key_of
 from proto import objects_pb2 as objects
@@ -41,7 +41,7 @@ class Judged:
     def __init__(self, check: objects.RolloutCheck = SHARE) -> None:
         self.model: ClusterModel = deployed(checked(1, check))
         self.model.deploy(app_spec(web=checked(2, check)))
-        self.judge = Judge()
+        self.judge = CanaryHistory()
 
     def go(self, seconds: int, say: TaskLoad | None) -> None:
         model = self.model
@@ -108,14 +108,16 @@ def test_a_number_is_of_a_task_on_average_and_all_new_tasks_must_be_known() -> N
     service = judged.model.service("web")
     tasks = judged.model.tasks()
     (fresh,) = [task for task in tasks if task.generation == service.generation]
-    assert look_at(service, tasks, {fresh.meta.id: load(2.4)}).state == GOOD
-    assert look_at(service, tasks, {fresh.meta.id: load(2.6)}).state == BAD
+    assert evaluate_canary(service, tasks, {fresh.meta.id: load(2.4)}).state == GOOD
+    assert evaluate_canary(service, tasks, {fresh.meta.id: load(2.6)}).state == BAD
     other = objects.Task()
     other.CopyFrom(fresh)
     other.meta.id = "other"
     both = {fresh.meta.id: load(5.0), "other": load(0.0)}
-    assert look_at(service, [*tasks, other], both).state == BAD - 1  # 2.5 on average
-    unknown = look_at(service, [*tasks, other], {fresh.meta.id: load(0.0), "other": load(None, problem="HTTP 404")})
+    assert evaluate_canary(service, [*tasks, other], both).state == BAD - 1  # 2.5 on average
+    unknown = evaluate_canary(
+        service, [*tasks, other], {fresh.meta.id: load(0.0), "other": load(None, problem="HTTP 404")}
+    )
     assert unknown.state == UNKNOWN and "of 1 of 2 new tasks: HTTP 404" in unknown.message
 
 

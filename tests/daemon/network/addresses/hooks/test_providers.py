@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from daemon.network.addresses.hooks import hetzner
-from daemon.network.addresses.hooks.main import carry_out
+from daemon.network.addresses.hooks.main import run_verb
 from daemon.network.addresses.hooks.provider import Failure
 from daemon.network.addresses.hooks.runner import HookFailed, run_hook
 from tests.daemon.network.addresses.hooks.stand_ins import TOKEN, Cloudflare, Hetzner, serving
@@ -22,7 +22,7 @@ class Hooks:
         self.variables = {"HCLOUD_TOKEN": TOKEN, "CLOUDFLARE_API_TOKEN": TOKEN, "FAIRWAY_TTL": "30"}
 
     def __call__(self, *arguments: str, **more: str) -> list[str]:
-        return carry_out(arguments, {**self.variables, **more})
+        return run_verb(arguments, {**self.variables, **more})
 
     def served(self, provider: str) -> list[tuple[str, int]]:
         if provider == "cloudflare":

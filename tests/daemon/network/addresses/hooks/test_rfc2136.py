@@ -10,7 +10,7 @@ import dns.query
 import pytest
 import trio
 
-from daemon.network.addresses.hooks.main import carry_out
+from daemon.network.addresses.hooks.main import run_verb
 from daemon.network.addresses.hooks.provider import Failure
 from daemon.network.addresses.hooks.runner import HookFailed, run_hook
 from tests.name_server import KEY, SECRET, running_bind
@@ -31,7 +31,7 @@ def variables(port: int, **more: str) -> dict[str, str]:
 
 
 def hook(port: int, *arguments: str, **more: str) -> list[str]:
-    return carry_out(["rfc2136", *arguments], variables(port, **more))
+    return run_verb(["rfc2136", *arguments], variables(port, **more))
 
 
 def served(port: int, name: str, *kinds: str) -> list[str]:

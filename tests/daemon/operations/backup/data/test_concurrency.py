@@ -7,19 +7,19 @@ from collections import Counter
 import trio
 import trio.testing
 
-from daemon.operations.backup.data.concurrency import OF_TENANT_MAX, Turns
+from daemon.operations.backup.data.concurrency import OF_TENANT_MAX, ConcurrencyLimit
 
 
 def test_a_tenant_whose_backups_hang_leaves_places_to_the_others() -> None:
     begun = Counter[str]()
 
-    async def hang(turns: Turns, tenant: str, target: str) -> None:
+    async def hang(turns: ConcurrencyLimit, tenant: str, target: str) -> None:
         async with turns.taken(tenant, target):
             begun[tenant] += 1
             await trio.sleep_forever()
 
     async def main() -> None:
-        turns = Turns()
+        turns = ConcurrencyLimit()
         async with trio.open_nursery() as nursery:
             for number, tenant in enumerate([*["red"] * 10, "blue"]):
                 nursery.start_soon(hang, turns, tenant, f"target-{number % 3}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.node.host.disk_space import CONDITION
 from daemon.state.draft import Draft
-from daemon.workloads.images.unused.plan import DAY_MS, PRESSURE_UNUSED_MS_MIN, SHIPPED_UNUSED_MS, plan_image_ages
+from daemon.workloads.images.unused.plan import DAY_MS, PRESSURE_UNUSED_MS_MIN, PROJECT_FILES_UNUSED_MS, plan_image_ages
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import image_name
 from raft.transaction import TransactionBuilder
@@ -105,4 +105,4 @@ def test_files_of_projects_leave_an_hour_after_the_last_revision_that_has_them()
     assert stored is not None
     images.commit(TransactionBuilder().delete(stored))
     assert look(images, DAY + 50 * DAY_MS) == []  # a deploy may be about to use them
-    assert look(images, DAY + 50 * DAY_MS + SHIPPED_UNUSED_MS) == [name]
+    assert look(images, DAY + 50 * DAY_MS + PROJECT_FILES_UNUSED_MS) == [name]
