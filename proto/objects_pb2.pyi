@@ -1290,7 +1290,7 @@ class Schedule(_message.Message):
     RUN_MISSED_FIELD_NUMBER: _builtins.int
     OVERLAP_FIELD_NUMBER: _builtins.int
     cron: _builtins.str
-    """five fields; see daemon/orchestration/cron.py"""
+    """five fields; see proto/rules/cron.py"""
     time_zone: _builtins.str
     """IANA name; empty: UTC"""
     run_missed: _builtins.bool

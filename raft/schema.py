@@ -58,7 +58,7 @@ class Kind:
     """One kind of stored object: message class, table's name, index name -> keys, unique name -> key.
 
     `level`: the feature level (raft/features.py) that a transaction which writes it needs. `secret`: fields that leave
-    the voters in no form. `events`: the changes that are events as they are. `for_hosts`: all hosts know all of them, as
+    the voters in no form. `events`: the changes that become events. `for_hosts`: all hosts know all of them, as
     the item of this name in HostState. `or_cluster`: those that name no tenant are the cluster's. What operators call
     it: spec/stored.py."""
 

@@ -63,7 +63,7 @@ def print_items(items: Iterable[Message]) -> None:
 
 
 def details_text(rows: Iterable[tuple[str, object]], width: int) -> str:
-    """Formats the details of one object, with a line for each label and its value. The values begin at column `width`."""
+    """Formats the details of one object, with a line for each label. The values begin at column `width`."""
     return "\n".join(f"{label + ':':<{width}}{value}" for label, value in rows)
 
 

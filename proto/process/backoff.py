@@ -1,4 +1,4 @@
-"""Computes the delays between attempts, which double up to a limit. The caller chooses the unit, and does the waiting."""
+"""Computes the delays between attempts, which double up to a limit. The caller chooses the unit, and waits."""
 
 from __future__ import annotations
 

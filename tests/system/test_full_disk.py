@@ -1,4 +1,4 @@
-"""A full disk on a single host. Variants are in tests/simulated/test_full_disk.py and tests/daemon/agent/disk_guard/."""
+"""A full disk on one host. Variants are in tests/simulated/test_full_disk.py and tests/daemon/agent/disk_guard/."""
 
 from __future__ import annotations
 

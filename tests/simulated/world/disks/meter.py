@@ -1,4 +1,4 @@
-"""What tasks have written on a simulated host, as `daemon.agent.disk_guard.meter.DiskMeter` measures it. No file is real."""
+"""What tasks have written on a simulated host, as `DiskMeter` measures it. No file is real."""
 
 from __future__ import annotations
 
