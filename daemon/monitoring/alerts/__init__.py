@@ -1,1 +1,1 @@
-"""Alerts: which problems have lasted long enough to tell somebody, and silences."""
+"""Raises alerts for problems that have lasted long enough, and manages silences."""

@@ -1,4 +1,4 @@
-"""Tells the leader the problems that only this host can see, when they begin and end."""
+"""Reports to the leader when problems that only this host can see begin and end."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from spec.words import advice_in
 
 
 class AlertAgent:
-    """`failing_routes`: each as (service, route), with the service as the proxy calls it."""
+    """Reports this host's symptoms. `failing_routes` returns (service, route) pairs, named as in the proxy."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class AlertAgent:
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
 
     def sampled(self, sample: UsageSample) -> None:
-        """A daemon that has just started knows no rates yet, and must not say that all is well."""
+        """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
         others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms()]
         if sample.host_rates is not None:
             seen = Seen(
@@ -54,7 +54,7 @@ class AlertAgent:
                 self._reports.faults(boundary.planner, boundary.faults)
 
     def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
-        """In tasks that run on. The leader knows of those that ended."""
+        """Yields recent OOM kills in tasks that are still running. The leader knows about tasks that ended."""
         before, self._oom_s = self._oom_s, {}
         for task in sample.tasks:
             slot = task.slot

@@ -1,6 +1,6 @@
-"""The leader's loop that keeps the stored alerts.
+"""Runs the leader's loop that maintains the stored alerts.
 
-A round looks only at what has changed, has a problem or is watched. Hosts report their own symptoms when they change.
+A round examines only what has changed, has a problem or is watched. Hosts report their symptoms when these change.
 """
 
 from __future__ import annotations
@@ -47,15 +47,15 @@ from spec.alerts import DEFAULT_ALERTS, REPORTED
 from spec.http.routes import CLUSTER_ISSUER
 
 BUSY_S = 5.0  # between rounds while there is a problem
-SETTLE_S = 8.0  # after an election, until hosts have reported and the store is true again
-SWEEP_S = 600.0  # between looks at certificates, which only time makes worse
+SETTLE_S = 8.0  # after an election, until hosts have reported and the store is current
+SWEEP_S = 600.0  # between checks of certificates, which expire without a change in the store
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
 LOGS_S_MAX = 2.0
 LOGS_AT_ONCE_MAX = 20
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
 
-Images = Callable[[], Mapping[str, ImageUpdate]]  # see Surroundings
+Images = Callable[[], Mapping[str, ImageUpdate]]  # see AlertContext
 
 _SUBJECTS: Mapping[str, Any] = {
     "nodes": objects.Node,
@@ -70,7 +70,7 @@ _SUBJECTS: Mapping[str, Any] = {
 
 
 def alert_metrics(voter: VoterContext) -> Iterator[Family]:
-    """Only the leader has samples, so that a sum over all hosts is right."""
+    """Yields the gauge of firing alerts, only on the leader, so that a sum over all hosts is correct."""
     if voter.leadership.current is None:
         return
     counts: dict[tuple[str, ...], int] = {}
@@ -127,7 +127,7 @@ class AlertController:
         return beat.due(BUSY_S) - trio.current_time() if busy else None
 
     async def _examine(self, complete: bool) -> tuple[dict[Key, Problem], frozenset[str]]:
-        """All problems, and the ids of subjects with alerts that are gone."""
+        """Returns all problems, and the ids of removed subjects that still have open alerts."""
         alerts = [each for each in self._store.table(Alert) if is_open(each)]
         symptoms, images = self._symptoms(), self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
@@ -182,7 +182,7 @@ class AlertController:
         return found
 
     def _is_unheard(self, name: str) -> bool:
-        """Whether that host has not told this leader its symptoms."""
+        """Returns whether the named host has not yet reported its symptoms to this leader."""
         node = self._store.table(objects.Node).unique("name", name)
         return node is not None and node.meta.id not in self.leading.sessions.symptoms
 
@@ -192,7 +192,7 @@ class AlertController:
         return {each: each in heard or each == self._voter.identity.node_id for each in status.voters}
 
     async def _read_logs(self, alerts: Sequence[Any], logs: dict[str, Sequence[str]]) -> None:
-        """What does not come in time is left out: the alert must not wait for it."""
+        """Fetches the last log lines of the alerts' tasks into `logs`. Late lines are omitted: alerts must not wait."""
         room = trio.CapacityLimiter(LOGS_AT_ONCE_MAX)
 
         async def read(task: objects.Task) -> None:
@@ -215,14 +215,14 @@ class AlertController:
 
 
 def _fires(before: Any, after: Any) -> bool:
-    """Or becomes critical."""
+    """Returns whether the change makes the alert fire or become critical."""
     if after is None or after.state != Alert.STATE_FIRING:
         return False
     return before is None or (before.state, before.severity) != (after.state, after.severity)
 
 
 def _depends_on_host(alert: Alert, around: AlertContext) -> bool:
-    """Whether only its host can say that the problem is over. The tasks of a host that is down run elsewhere."""
+    """Returns whether only the alert's host can report the problem's end. A down host's tasks run elsewhere."""
     if alert.meta.name in DEFAULT_ALERTS and alert.meta.name not in REPORTED:
         return False
     node = around.store.table(objects.Node).unique("name", alert.node)
@@ -230,7 +230,7 @@ def _depends_on_host(alert: Alert, around: AlertContext) -> bool:
 
 
 def _authorities(store: Store) -> tuple[int, int]:
-    """See Surroundings."""
+    """Returns when the host CA and the route CA expire, in Unix ms; 0 for one that is not in use."""
     routed = any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate))
     of_hosts = next((each.ca_certificate_pem for each in store.table(objects.Cluster)), b"")
     of_routes = route_authority(store).certificate_pem.encode() if routed else b""

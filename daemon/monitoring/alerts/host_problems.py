@@ -1,7 +1,7 @@
-"""The problems that only a host can see, from a sample of its usage. Pure.
+"""Derives the problems that only a host can see from a sample of its usage. Pure.
 
-A value just short of its threshold is reported too, as `near`, so that an alert ends further away than it began, also
-across restarts. A symptom keeps its first words while it lasts: the host then has nothing new to report.
+A value just short of its threshold is reported too, as `near`, which gives alerts hysteresis, even across restarts.
+A symptom keeps its first message while it lasts, so the host has nothing new to report.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
 
 @dataclass(frozen=True)
 class Seen:
-    """`facts`: of the certificate and backups. `others`: symptoms that need no margin."""
+    """Holds the input of the rules. `facts` covers the certificate and backups; `others` need no margin."""
 
     sample: UsageSample
     facts: HostFacts
@@ -42,7 +42,7 @@ class Seen:
 
 
 def symptoms_of(seen: Seen, before: Iterable[Symptom]) -> list[Symptom]:
-    """One for each rule and subject; the most important first."""
+    """Returns one symptom for each rule and subject, the most important first."""
     found = _by_key(_evaluate(seen, margin=False))
     for key, near in _by_key(_evaluate(seen, margin=True)).items():
         found.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
@@ -93,7 +93,7 @@ def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
 
 
 def _beyond(task: TaskSample, rule: AlertRule, share: float) -> str:
-    """What the task uses, in words, if that reaches this share of the rule's threshold."""
+    """Describes the task's usage if it reaches `share` of the rule's threshold; otherwise returns ""."""
     used_bytes, limit_bytes = task.counters.memory_bytes, task.counters.memory_limit_bytes
     if rule.cpu_percent and task.rates is not None:
         percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)

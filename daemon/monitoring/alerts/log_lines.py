@@ -1,4 +1,4 @@
-"""Log lines as alerts carry them. Pure."""
+"""Prepares log lines for inclusion in alerts. Pure."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ LINE_BYTES_MAX = 300
 
 
 def shown_line(text: bytes) -> str:
-    """Short, printable, and without what looks like a token or password: it goes to chats and into backups."""
+    """Returns the line shortened, printable and with likely secrets redacted, since it goes to chats and backups."""
     line = visible(text[: 4 * LINE_BYTES_MAX]).decode(errors="replace")
     return safe_text("".join(each if each.isprintable() else " " for each in line).rstrip(), LINE_BYTES_MAX)

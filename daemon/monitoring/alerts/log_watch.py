@@ -33,14 +33,14 @@ SHOWN_S_MIN = 20.0  # longer than from one sample to the next
 
 @dataclass
 class _Matches:
-    """Of one rule, in all tasks of its service on this host."""
+    """Tracks the matches of one rule across all tasks of its service on this host."""
 
     rule: AlertRule
     pattern: LogPattern
-    seen_s: deque[float]  # of the last `count` ones
+    seen_s: deque[float]  # times of the last `count` matches
     lines: deque[bytes] = field(default_factory=lambda: deque(maxlen=LINES_MAX))
-    task: Task = field(default_factory=Task)  # of the last one
-    reached_s: float | None = None  # when there last were `count` of them within the rule's time
+    task: Task = field(default_factory=Task)  # of the last match
+    reached_s: float | None = None  # when the rule's window last held `count` matches
 
     @property
     def within_s(self) -> float:
@@ -61,7 +61,7 @@ class _Matches:
 
 @dataclass
 class _Watched:
-    """One service, with one version of its rules."""
+    """Holds the matches and log followers of one service, for one version of its rules."""
 
     matches: list[_Matches]
     followers: dict[str, trio.CancelScope] = field(default_factory=dict)  # by task id
@@ -76,12 +76,12 @@ class LogWatch:
         self._changed = trio.Event()
 
     def changed(self) -> None:
-        """The view has."""
+        """Wakes the watch after the host's view has changed."""
         if self._services or self.boundary.faults or self._view.count("alerts"):
             self._changed.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Follows the logs that have rules until cancelled."""
         self._services = {}
         async with trio.open_nursery() as nursery:
             while True:
@@ -114,7 +114,7 @@ class LogWatch:
             if self._rules(service_id) != [each.rule for each in watched.matches]:
                 for scope in self._services.pop(service_id).followers.values():
                     scope.cancel()
-            for task_id in watched.followers.keys() - tasks.keys():  # it reads on to the end of the log
+            for task_id in watched.followers.keys() - tasks.keys():  # the follower finishes the log
                 del watched.followers[task_id]
         watched_tasks = (
             [task for task in tasks.values() if self._rules(task.service_id)] if self.boundary.faults else []
@@ -132,7 +132,7 @@ class LogWatch:
         self._services[service_id] = _Watched(matches)
 
     async def _follow(self, task: Task, watched: _Watched, scope: trio.CancelScope) -> None:
-        """From as far back as lines count, so that a daemon that restarts finds what the previous one had."""
+        """Reads a task's log from the start of the longest rule window, so that a restarted daemon loses no match."""
         began_unix_ms = clock.unix_ms()
         since_unix_ms = began_unix_ms - int(1000 * max(each.within_s for each in watched.matches))
         with scope, self.boundary.containing(task.meta.id):
@@ -160,7 +160,7 @@ class LogWatch:
             found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
             now_s, now_unix_ms = clock.monotonic_s(), clock.unix_ms()
             for matches, hit in found:
-                # A new line counts from when it is read: a log that is written faster than that is not passed over.
+                # A new line is timed when it is read, so it still counts if reading lags behind writing.
                 unix_ms = hit.unix_ns // 1_000_000
                 matches.add(task, hit.text, now_s - (unix_ms < began_unix_ms) * (now_unix_ms - unix_ms) / 1000)
             tenant = task.meta.tenant
@@ -172,7 +172,7 @@ class LogWatch:
 
 
 def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
-    """And the CPU seconds that it took."""
+    """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
     found = [(each, line) for each in rules for line in lines if each.pattern.matches(line.text)]
     return found, clock.thread_cpu_s() - began_s

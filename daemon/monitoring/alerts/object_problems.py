@@ -1,6 +1,6 @@
-"""The problems of one stored object, from the findings of `doctor` and what hosts report. Pure.
+"""Derives the problems of one stored object from the findings of `doctor` and the hosts' reports. Pure.
 
-This module adds what `doctor` does not care about: whether a problem is planned, and which other one explains it.
+This module adds what `doctor` ignores: whether a problem is planned, and which other problem explains it.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ from spec.words import names_text
 
 START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
 AWAY_MS_MAX = 900_000  # of a host that was drained, or is under maintenance
-RESTART_MS_MAX = 300_000  # of a host that said that it stops
-DISK_STOP_MS_MIN = 60_000  # for which a task that was stopped is a problem, even if a rollback replaces it at once
-DISK_STOP_TOLD_MS_MAX = 3_600_000  # for which its alert stands for those of the disk that it left nearly full
+RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
+DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
+DISK_STOP_TOLD_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
 
 _UNHEALTHY = {*conditions.BARRING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
 _OF_VOLUMES = {
@@ -56,14 +56,17 @@ _OF_VOLUMES = {
     },
     **dict.fromkeys(("copy-lags", "copy-fails", "copies-missing"), names.COPY_LAGGING),
 }
-_OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # that they report of themselves
+_OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # reported by the host itself
 
 
 @dataclass
 class AlertContext:
-    """The cluster at one moment. `symptoms`: by the subject's id, each with its host's. `voters`: by id, whether the
-    leader hears it. `authorities`: until when the CAs of hosts and of routes are valid; 0: there is none. `images`:
-    by the service's id, what its registry said last."""
+    """Describes the cluster at one moment.
+
+    `symptoms` holds (node id, symptom) pairs by subject id. `voters` says by id whether the leader hears each voter.
+    `authorities` holds the expiry times of the host CA and the route CA, or 0 for none. `images` holds the
+    registry's last answer by service id.
+    """
 
     store: Store
     now_unix_ms: int
@@ -83,12 +86,12 @@ class AlertContext:
 
     @cached_property
     def away(self) -> list[str]:
-        """Ids of the hosts that are down or out of service."""
+        """Returns the ids of the hosts that are down or out of service."""
         nodes = self.store.table(objects.Node)
         return [each.meta.id for each in nodes if each.state == objects.NODE_STATE_DOWN or self._is_planned(each)]
 
     def any_planned(self, node_ids: Iterable[str]) -> bool:
-        """Whether one of these hosts is out of service on purpose, and not for too long."""
+        """Returns whether one of these hosts is out of service on purpose, and not for too long."""
         return any(self._is_planned(node) for node in filter(None, map(self.node, node_ids)))
 
     @cached_property
@@ -114,7 +117,7 @@ class AlertContext:
 
 
 def problems_of(subject: Any, around: AlertContext) -> list[Problem]:
-    """At most one of each name, the worst."""
+    """Returns the subject's problems, keeping only the worst of each name."""
     match subject:
         case objects.Service():
             found = _of_service(subject, around)
@@ -145,7 +148,7 @@ def problem_of_fault(fault: PlannerFault, subject: Any) -> Problem:
 
 
 def is_watched(subject: Any) -> bool:
-    """Whether it can get a problem through the passing of time alone."""
+    """Returns whether the subject can develop a problem through the passing of time alone."""
     if isinstance(subject, objects.Service):
         return subject.rollout.state == objects.Rollout.STATE_GOING
     if isinstance(subject, Maintenance):
@@ -195,7 +198,10 @@ def _of_host(node: objects.Node, around: AlertContext) -> Iterator[Problem]:
 
 
 def _was_filled_by_task(node: objects.Node, around: AlertContext) -> bool:
-    """The task's alert then says all. It is no cause of the host's, which would show its app to other tenants."""
+    """Returns whether a task was recently stopped for filling this host's disk, so that its alert suffices.
+
+    That alert is not recorded as a cause of the host's, which would reveal the task's app to other tenants.
+    """
     return any(
         task.node_id == node.meta.id
         and task.status.disk_stop.reason != DiskStop.REASON_QUOTA
@@ -312,15 +318,17 @@ def _of_tasks(health: ServiceHealth, around: AlertContext) -> Iterator[Problem]:
 
 
 def _last_hosts(health: ServiceHealth) -> set[str]:
-    """Where the slots without a ready task had their last one."""
+    """Returns the hosts on which the slots without a ready task last had a task."""
     slots = {task.slot for task in health.unready}
     placed = sorted((task for task in health.tasks if task.slot in slots and assigned(task)), key=age_key)
     return set({task.slot: task.node_id for task in placed}.values())
 
 
 def _outside_causes(health: ServiceHealth, around: AlertContext) -> tuple[bool, list[Key]]:
-    """The hosts and volumes of its missing tasks, and what it depends on if that is down. With whether one of these
-    hosts is away on purpose."""
+    """Returns whether a host involved is away on purpose, and the possible causes of the service's missing tasks.
+
+    The causes are problems of those tasks' hosts and volumes, and of dependencies that are down.
+    """
     store, service = around.store, health.service
     hosts, causes = _last_hosts(health), [(service.meta.id, names.DISK_OVERUSE)]
     for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
@@ -344,7 +352,7 @@ def _outside_causes(health: ServiceHealth, around: AlertContext) -> tuple[bool, 
 
 
 def _is_starting(health: ServiceHealth) -> bool:
-    """Whether tasks are coming and going as they do in any deploy, and none has failed."""
+    """Returns whether tasks are being replaced as in any deploy, and none has failed."""
     limit_ms = START_MS_MAX + start_period_ms(health.service.spec)
 
     def is_new(task: objects.Task) -> bool:

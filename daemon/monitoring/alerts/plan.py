@@ -1,7 +1,7 @@
-"""From problems and how long they have lasted to changes of the stored alerts. Pure.
+"""Turns problems and their durations into changes to the stored alerts. Pure.
 
-Durations are measured on the leader's monotonic clock. A new leader takes over from the store how long the pending
-alerts have lasted, and starts afresh the time for which a problem must be gone.
+Durations are measured on the leader's monotonic clock. A new leader reads from the store how long pending alerts
+have lasted, and restarts the time for which a problem must be absent before its alert resolves.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raft.transaction import PLAN_BYTES_MAX
 from spec.alerts import DEFAULT_ALERTS, Timing
 
 STORED_AFTER_S = 10.0  # a shorter problem is not worth a write
-GAP_S_MAX = 12.0  # a problem that is back within this time has lasted
+GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
 RECOVERY_S_MIN = 120.0  # after its cause is resolved, until a problem counts as one of its own
 OPEN_MAX = 1_000  # of the cluster itself, and of all tenants together
 OPEN_OF_TENANT_MAX = 500
@@ -33,11 +33,11 @@ FIRED_AT_ONCE_MAX = 200
 
 @dataclass
 class Durations:
-    """What a leader remembers of each problem: since when it is there, and when it was there last."""
+    """Tracks, on the leader, when each problem began and when it was last seen."""
 
     since_s: dict[Key, float] = field(default_factory=dict)
     last_s: dict[Key, float] = field(default_factory=dict)
-    gone_s: dict[Key, float] = field(default_factory=dict)  # since when that of an open alert is not
+    gone_s: dict[Key, float] = field(default_factory=dict)  # when an open alert's problem went away
 
     def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
         stored = {key_of(each): each for each in alerts if is_open(each)}
@@ -58,7 +58,7 @@ class Durations:
 
 @dataclass(frozen=True)
 class Observation:
-    """`removed`: ids of subjects that are gone, whose alerts end at once."""
+    """Holds the problems of one round. `removed` has the ids of removed subjects, whose alerts end at once."""
 
     problems: Mapping[Key, Problem]
     durations: Durations
@@ -73,7 +73,7 @@ class Observation:
         return self.now_s - self.durations.since_s[key]
 
     def cause_of(self, problem: Problem) -> Problem | None:
-        """The deepest one."""
+        """Returns the problem's root cause, if one is present."""
         found, seen = None, {problem.key}
         while cause := next(filter(None, (self.present(key) for key in problem.causes if key not in seen)), None):
             found = problem = cause
@@ -82,7 +82,7 @@ class Observation:
 
 
 def plan_alerts(draft: Draft, look: Observation, logs: Mapping[str, Sequence[str]]) -> None:
-    """No operations unless an alert changes. `logs`: last lines by task id, for the alerts that fire now."""
+    """Creates, fires, resolves and deletes alerts, writing only changes. `logs` has the last lines by task id."""
     now_unix_ms = draft.now_unix_ms
     before = {each.meta.id: each for each in draft.store.table(Alert)}
     current = {key_of(each): deepcopy(each) for each in before.values() if is_open(each)}
@@ -117,7 +117,7 @@ def plan_alerts(draft: Draft, look: Observation, logs: Mapping[str, Sequence[str
 
 
 def plan_silenced(draft: Draft) -> None:
-    """Only marks the alerts that silences match."""
+    """Marks the open alerts that a silence matches, and deletes expired silences."""
     alerts = [deepcopy(each) for each in draft.store.table(Alert) if is_open(each)]
     _silence(draft, alerts)
     for alert in alerts:
@@ -126,7 +126,7 @@ def plan_silenced(draft: Draft) -> None:
 
 
 def _in_turn(look: Observation) -> list[Problem]:
-    """Those that are there, the most important first."""
+    """Returns the problems that are not excused, the most important first."""
     present = (each for each in look.problems.values() if not each.excused)
     return sorted(present, key=lambda each: (look.cause_of(each) is not None, not each.critical, each.key))
 
@@ -149,7 +149,7 @@ def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_i
 
 
 def _fire(current: Mapping[Key, Alert], look: Observation, logs: Mapping[str, Sequence[str]], now_unix_ms: int) -> None:
-    """A problem whose cause has not fired yet waits for it, so that the two are one message."""
+    """Fires the alerts that are due. One whose cause has not fired yet waits, so that both go in one message."""
     problems, fired = _in_turn(look), 0
     effects: dict[Key, set[str]] = {}
     for problem in problems:
@@ -200,14 +200,14 @@ def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: 
 
 
 def _recovers(cause: Alert, problem: Problem, look: Observation, now_unix_ms: int) -> bool:
-    """Whether the cause has only just ended, and its effect needs a while to follow."""
+    """Returns whether the cause ended so recently that its effect may still be recovering."""
     if is_open(cause):
         return look.present(key_of(cause)) is None
     return now_unix_ms - cause.resolved_unix_ms < max(RECOVERY_S_MIN, problem.timing.fire_s) * 1000
 
 
 def _silence(draft: Draft, alerts: Iterable[Alert]) -> None:
-    """Changes `alerts` in place. Returns the removal of the silences that have ended."""
+    """Sets `silenced_by` on `alerts` in place, and deletes expired silences from the draft."""
     by_tenant = dict[str, list[Silence]]()
     for silence in sorted(draft.store.table(Silence), key=lambda each: each.meta.id):
         if silence.ends_unix_ms <= draft.now_unix_ms:

@@ -1,4 +1,4 @@
-"""A problem as it is seen at one moment. It becomes an alert when it lasts. Pure."""
+"""Defines a problem as observed at one moment, which becomes an alert if it lasts. Pure."""
 
 from __future__ import annotations
 
@@ -29,9 +29,11 @@ _OF_TENANTS = (
 
 @dataclass(frozen=True)
 class Problem:
-    """`subject`: a stored object. `causes`: problems that explain this one if they exist, the deepest first.
+    """Describes one problem of `subject`, a stored object.
 
-    `excused`: it is planned, or it is not known to be over. It then keeps a firing alert, and begins none."""
+    `causes` lists the problems that explain this one if they exist, root cause first. An `excused` problem is
+    planned or not known to be over: it keeps a firing alert open but starts none.
+    """
 
     name: str
     subject: Any
@@ -64,7 +66,7 @@ class Problem:
         return "hosts" if self.name == HOST_DOWN else "cluster"
 
     def describe(self, alert: Alert) -> None:
-        """Changes `alert` in place."""
+        """Copies the problem's details into `alert`."""
         alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
         alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_word_of(self.subject)
         alert.subject, alert.node = name_of(self.subject), self.node
@@ -76,7 +78,7 @@ class Problem:
             alert.rule.CopyFrom(self.rule)
 
     def holds(self, alert: Alert) -> bool:
-        """Whether its alert stays. One of a rule that has changed must reach the new threshold."""
+        """Returns whether the alert stays open. If its rule has changed, it must reach the new threshold."""
         return not self.excused or (alert.state == Alert.STATE_FIRING and self.rule in (None, alert.rule))
 
 

@@ -1,4 +1,4 @@
-"""Creating and ending silences. Pure."""
+"""Creates and ends silences. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ID_CHARACTERS_MIN = 4
 
 
 def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor: str) -> CreateSilenceReply:
-    """`tenant`: whose alerts a request without a target means; empty: all. Raises Refused."""
+    """Creates a silence. Without a target it covers the alerts of `tenant`, or all if that is empty. Raises Refused."""
     if not 1000 <= request.duration_ms <= DURATION_MS_MAX:
         raise Refused(f"a silence lasts between 1 s and {duration_text(DURATION_MS_MAX)}")
     if len(request.comment) > COMMENT_CHARACTERS_MAX:
@@ -51,7 +51,7 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
 
 
 def plan_end(draft: Draft, text: str) -> Silence:
-    """Raises Refused."""
+    """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
     found = [each for each in nameable(draft.store).table(Silence) if _has_id(each, text)]
     if len(found) > 1:
         raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
@@ -80,7 +80,7 @@ def _scope(store: Store, target: str) -> Silence:
 
 
 def _meanings(store: Store, target: str, short: bool) -> Iterator[tuple[str, Silence]]:
-    """Each in words. `short`: a name without its app, or the beginning of an alert's id."""
+    """Yields a description and a scope for each match of `target`. `short` matches bare names and alert id prefixes."""
     for kind in (objects.Node, objects.App, objects.Service, objects.Volume, Certificate):
         stored: Any
         for stored in store.table(kind):

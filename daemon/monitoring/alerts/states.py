@@ -1,4 +1,4 @@
-"""What the fields of alerts and silences mean. Pure."""
+"""Interprets the fields of alerts and silences. Pure."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ def is_open(alert: Alert) -> bool:
 
 
 def is_news(alert: Alert) -> bool:
-    """Whether receivers should hear of it."""
+    """Returns whether receivers should be notified of the alert."""
     return alert.state == Alert.STATE_FIRING and not alert.silenced_by and not alert.explained_by
 
 
 def in_order(alerts: Iterable[Alert]) -> list[Alert]:
-    """Firing, pending, resolved; causes before what they explain; the worst first; the newest first."""
+    """Sorts alerts: firing, pending, resolved; then causes before effects, the worst first, the newest first."""
     return sorted(
         alerts,
         key=lambda each: (

@@ -1,1 +1,1 @@
-"""Says how the cluster is and why something does not work: probes, conditions, metrics, doctor, traces."""
+"""Diagnoses the cluster through probes, host conditions, metrics, `fairway doctor` and path traces."""

@@ -1,4 +1,4 @@
-"""What one host says of itself when the doctor asks: examination, paths, metrics."""
+"""Answers diagnostic requests about this host: examinations, path observations and metrics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some C
 
 
 class DoctorAgent:
-    """Of a host in a cluster."""
+    """Runs the diagnostics of a host that belongs to a cluster."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class DoctorAgent:
         metrics: Registry,
         may_go: Callable[[], Mapping[int, str]],
     ) -> None:
-        """`may_go`: what frees room on a full file system, by device."""
+        """`may_go` returns advice on freeing space on a full file system, by device."""
         self._metrics = metrics
         self._network = subject.network
         self._prober = Prober(subject.network, reports, metrics)
@@ -43,7 +43,7 @@ class DoctorAgent:
         await self._prober.run()
 
     def known_nodes(self) -> list[objects.Node]:
-        """All of the cluster, as this host was told last."""
+        """Returns all nodes of the cluster, as last reported to this host."""
         return self._view.nodes
 
     async def examine(self) -> ExamineReply:
@@ -51,7 +51,7 @@ class DoctorAgent:
             return await self._examiner.examine()
 
     async def observe_path(self, request: ObservePathRequest) -> PathObservation:
-        """Raises Refused where this host's network is not known yet."""
+        """Inspects this host's part of a path. Raises Refused if its network is not known yet."""
         async with self._room:
             try:
                 return await self._network.observe_path(request)
@@ -59,7 +59,7 @@ class DoctorAgent:
                 raise Refused(str(error), Kind.UNAVAILABLE) from error
 
     async def read_policy_counts(self) -> ReadPolicyCountsReply:
-        """Raises Refused where the kernel does not tell."""
+        """Returns the policies' packet counters. Raises Refused if the kernel does not provide them."""
         try:
             return await self._network.policy_counts()
         except NetworkError as error:

@@ -1,4 +1,4 @@
-"""Asks hosts how they are, at once and in bounded time, and judges it together (findings/cluster.py)."""
+"""Examines hosts concurrently and in bounded time, and evaluates the results together (findings/cluster.py)."""
 
 from __future__ import annotations
 
@@ -44,17 +44,17 @@ KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
 
 
 class ClusterCheck:
-    """On any voter, with or without a majority."""
+    """Runs `fairway doctor` for the cluster on any voter, with or without a majority."""
 
     def __init__(self, context: VoterContext, own: DoctorAgent) -> None:
         self._context = context
         self._own = own
 
     async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
-        """`hosts_max`: as in DoctorRequest."""
+        """Examines at most `hosts_max` hosts (0 means all) and returns the findings."""
         context, store = self._context, self._context.store
         if context.leadership.current is None:
-            await context.is_up_to_date()  # with the change that the caller has just made, if a leader answers
+            await context.is_up_to_date()  # catches up with the caller's last change, if a leader answers
         known = list(store.table(objects.Node)) or self._own.known_nodes()  # empty where it takes no part in consensus
         nodes = sorted(known, key=lambda node: node.meta.name)
         own_id = context.identity.node_id
@@ -147,7 +147,7 @@ def _most_telling(nodes: Sequence[objects.Node], count: int) -> Sequence[objects
 
 
 def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
-    """Why a host did not answer, to be put behind its name."""
+    """Returns why a host did not answer, phrased to follow its name."""
     if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
         return f"does not answer at {place_text(node.address, node.api_port)}"
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
@@ -158,7 +158,7 @@ def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
 def alone(
     reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
 ) -> doctor.DoctorReply:
-    """What one host says of itself, where nobody else can be asked. `why`: in place of the usual note."""
+    """Builds the reply of a host that cannot ask any other. `why` replaces the usual note."""
     found = [doctor.Finding(where=name)]
     found[0].MergeFrom(
         why

@@ -1,4 +1,4 @@
-"""One host about itself: looks, judges (findings/host.py) and answers within a second or two."""
+"""Examines this host within a second or two: collects facts and evaluates them with findings/host.py."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MEASURING_S_MAX = 1.0
 
 
 class HostCheck:
-    """`subject` is None on a host that belongs to no cluster: then only the machine is looked at."""
+    """Examines this host. Outside a cluster `subject` is None, and only the machine is checked."""
 
     def __init__(
         self,
@@ -36,14 +36,14 @@ class HostCheck:
         failing: Callable[[], list[NodeCondition]],
         may_go: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
-        """`failing`: what this host's probes say now; `may_go`: what frees room on a full file system, by device."""
+        """`failing` returns the paths that fail their probes; `may_go` returns advice on freeing space, by device."""
         self._system = system
         self._subject = subject
         self._failing = failing
         self._may_go = may_go
 
     async def examine(self) -> ExamineReply:
-        """Never raises for what is wrong with the host: that is what it is for."""
+        """Examines the host. Its problems become findings and never raise."""
         subject = self._subject
         address = subject.address() if subject is not None else ""
         desired = subject.network.desired if subject is not None else None
@@ -141,7 +141,7 @@ def _site_findings(subject: HostContext | None) -> Iterator[Finding]:
 
 
 def standing_facts(subject: HostContext) -> dict[str, Any]:
-    """Those fields of HostFacts that need no look at the machine, and that alerts are made of."""
+    """Returns the fields of HostFacts that alerts use and that need no survey of the machine."""
     return {
         "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
         "renewal_problem": subject.renewal.problem,
@@ -168,7 +168,7 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
 
 
 async def _voter_round_trips_ms(subject: HostContext) -> dict[str, int]:
-    """From a voter to the others: the shortest of a few, so that a busy moment does not count."""
+    """Measures round trips from this voter to the others, taking the shortest of a few to ignore brief load."""
     desired = subject.network.desired
     found: dict[str, int] = {}
     voters = {node.meta.id for node in subject.view.nodes if node.voter}

@@ -1,4 +1,4 @@
-"""The parts of a host in a cluster that the doctor looks at."""
+"""Bundles the components of a cluster host that the doctor inspects."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from runtime.runtime import Runtime
 
 @dataclass(frozen=True)
 class HostContext:
-    """One host; `member`, `leadership` and `backups` are None where it has no part in consensus."""
+    """Holds one host's components. `member`, `leadership` and `backups` are None if it has no part in consensus."""
 
     identity: Identity
     system: System
@@ -35,7 +35,7 @@ class HostContext:
     member: Member | None
     leadership: Leadership | None
     address: Callable[[], str]
-    connected: Callable[[], bool]  # its session with a leader is there
+    connected: Callable[[], bool]  # whether it has a session with a leader
     volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last
     tunnel: TunnelAgent | None = None
     config: Config | None = None

@@ -1,4 +1,4 @@
-"""The metrics of one host whose values are kept elsewhere: read when somebody asks."""
+"""Exports the host metrics whose values other components hold, reading them at each scrape."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _OF_NETWORK = {
 
 
 class HostMetrics:
-    """A collector for a `Registry`."""
+    """Collects this host's metrics for a `Registry`."""
 
     def __init__(self, subject: HostContext) -> None:
         self._subject = subject

@@ -1,4 +1,4 @@
-"""Probes other hosts, a few each period (net/probes/plan.py), and says what does not work: conditions and metrics."""
+"""Probes a few other hosts each period, and reports failing paths as conditions and metrics."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 UNDERLAY, OVERLAY, LARGE = UNDERLAY_PATH, "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
 STEADY_PERIODS = 2
-REPEAT_CONDITIONS_SECONDS = 300.0  # the leader leaves out paths to hosts that are down: it hears of them again
+REPEAT_CONDITIONS_SECONDS = 300.0  # the leader discards paths to down hosts, so they are reported again
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
 _PROBLEMS = {
@@ -35,7 +35,7 @@ _PROBLEMS = {
 
 
 class Prober:
-    """Of one host; `period_s` is for tests."""
+    """Probes the paths from this host to the others. `period_s` is for tests."""
 
     def __init__(self, network: Network, reports: Reports, metrics: Registry, period_s: float = PERIOD_SECONDS) -> None:
         self._network = network
@@ -72,7 +72,7 @@ class Prober:
             await beat.sleep(self._period_s * (STEADY_PERIODS if calm else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
-        """What fails now, in words."""
+        """Returns a condition for each path that now fails or loses packets."""
         desired = self._network.desired
         if desired is None:
             return []
@@ -86,7 +86,7 @@ class Prober:
         return found
 
     def _explained(self, node_id: str, path: str) -> bool:
-        """Whether a path fails because a simpler one does."""
+        """Returns whether a simpler path to the same host is failing or lossy too."""
         order = (UNDERLAY, OVERLAY, LARGE)
         simpler = (self._states.get((node_id, each)) for each in order[: order.index(path)])
         return any(state is not None and (state.failing or state.lossy) for state in simpler)

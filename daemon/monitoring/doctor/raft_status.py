@@ -1,4 +1,4 @@
-"""Consensus as operators and other hosts see it: each voter answers for itself, and asks the others."""
+"""Reports Raft status and transfers leadership. Each voter answers for itself and asks the others."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ POLL_INTERVAL_S = 0.05
 
 
 async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -> str:
-    """Lets that voter lead, or any other; the node id of who does. Raises Refused where this leader goes on."""
+    """Transfers leadership to `wanted` or any other voter, and returns its node id. Raises Refused on failure."""
     await wait_connected(context.member, wanted.meta.id if wanted is not None else "")
     status = context.member.status()
     others = {peer.node_id: peer for peer in status.peers if peer.node_id in status.voters}
@@ -45,8 +45,10 @@ async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -
 
 
 async def wait_connected(member: Member, node_id: str) -> None:
-    """Until that voter is connected, or any other where `node_id` is empty, for CONNECTED_S_MAX at most. Returns at
-    once where there is no such voter."""
+    """Waits up to CONNECTED_S_MAX until that voter is connected, or any other if `node_id` is empty.
+
+    Returns at once if there is no such voter.
+    """
     with trio.move_on_after(CONNECTED_S_MAX):
         while True:
             status = member.status()
@@ -57,7 +59,7 @@ async def wait_connected(member: Member, node_id: str) -> None:
 
 
 def own_part(member: Member) -> host.RaftMember:
-    """This host's part in consensus now."""
+    """Returns this host's current Raft status."""
     status = member.status()
     return host.RaftMember(
         role=status.role,
@@ -82,7 +84,7 @@ def own_part(member: Member) -> host.RaftMember:
 
 
 class ControlRaft:
-    """The status runs on any voter, with or without a majority: that is when people look."""
+    """Handles Raft requests. The status works on any voter even without a majority, when it is needed most."""
 
     async def raft_status(self, _request: control.RaftStatusRequest, context: Call) -> control.RaftStatusReply:
         return await ask_voters(context, context.store.table(objects.Node))
@@ -102,7 +104,7 @@ class ControlRaft:
 
 
 async def ask_voters(context: VoterContext, known: Iterable[objects.Node]) -> control.RaftStatusReply:
-    """`known`: all nodes; the store of a host that takes no part is empty."""
+    """Collects the voters' Raft status. `known` lists all nodes, since a host outside consensus has an empty store."""
     own = own_part(context.member)
     nodes = [node for node in known if node.role == objects.NODE_ROLE_VOTER or node.meta.id in own.voters]
     answers: dict[str, host.RaftMember | str] = {context.identity.node_id: own}

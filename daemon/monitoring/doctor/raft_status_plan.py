@@ -1,4 +1,4 @@
-"""What consensus is like, from what each voter says of itself, and what losing a host would mean. Pure."""
+"""Summarises the voters' Raft status, and what losing each host would mean. Pure."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ UP_ROLES = ("leader", "follower", "candidate")
 def raft_status(
     nodes: Iterable[objects.Node], answers: Mapping[str, host.RaftMember | str], asked_id: str
 ) -> control.RaftStatusReply:
-    """`answers`: node id -> its own words, or why there are none; `asked_id` is always among them.
+    """Builds the status from `answers`, which maps a node id to its status or an error and includes `asked_id`.
 
-    Who votes is taken from the leader that a majority follows, else from the host that was asked.
+    The list of voters comes from the leader that a majority follows, or else from the host that was asked.
     """
     own = answers[asked_id]
     assert isinstance(own, host.RaftMember)
@@ -48,7 +48,7 @@ def raft_status(
 
 
 def _leader(spoken: Mapping[str, host.RaftMember]) -> str:
-    """The one with the newest term of those that lead and hear a majority; empty where there is none."""
+    """Returns the id of the leader with a quorum and the newest term, or "" if there is none."""
     leading = [
         (member.term, node_id) for node_id, member in spoken.items() if member.role == "leader" and member.quorum
     ]
@@ -89,7 +89,7 @@ def _view(
 
 
 def if_lost(node_id: str, voters: Collection[str], up: Collection[str], leader_id: str) -> str:
-    """What the cluster does when this host is lost as well, in words."""
+    """Describes what the cluster does if this host is lost as well."""
     if node_id not in voters:
         return "cluster keeps running"
     left = len(set(up) - {node_id})

@@ -1,1 +1,1 @@
-"""Metrics, their history, events and alerts."""
+"""Derives events from changes to the store, and archives them on each voter."""

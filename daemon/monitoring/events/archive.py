@@ -1,7 +1,7 @@
-"""A voter's events of the last weeks, on its disk and outside Raft.
+"""Keeps the last weeks of events on a voter's disk, outside Raft.
 
-Every voter derives the same events from the same revision. Each notes which revisions it has seen, and gets the events
-of the others from other voters (gaps.py).
+Every voter derives the same events from the same revision. Each records which revisions it has seen, and fetches the
+events of missed revisions from other voters (gaps.py).
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class EventArchive:
         self.filled = trio.Event()  # the other voters were asked since the last gap opened
 
     async def follow(self) -> None:
-        """Until cancelled."""
+        """Derives events from the store's changes until cancelled."""
         async for batch in self._batches:
             span, self.revision = (self.revision, batch.revision), batch.revision
             if batch.resync:
@@ -75,7 +75,7 @@ class EventArchive:
             self.changed.set()
 
     async def write(self) -> None:
-        """Until cancelled, and then once more."""
+        """Writes pending events to the file until cancelled, and once more after that."""
         try:
             while True:
                 while not self._unwritten_count:
@@ -88,7 +88,7 @@ class EventArchive:
                     await self._use(self._file.close)
 
     async def catch_up(self) -> None:
-        """Returns when it has the events of all that the store has now, as far as other voters answer in time."""
+        """Waits until it has the events up to the store's current revision, or FILL_WAIT_S_MAX has passed."""
         revision = self._store.revision
         with trio.move_on_after(FILL_WAIT_S_MAX):
             while self.revision < revision:
@@ -98,8 +98,10 @@ class EventArchive:
     async def read(
         self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool = False
     ) -> tuple[list[Placed], Place | None]:
-        """Some of the events beyond `start`, and where to go on; None at the end. Without its file, it has those in
-        memory."""
+        """Returns a batch of events beyond `start`, and the position to continue from (None at the end).
+
+        If the file is unusable, it returns only the events in memory.
+        """
         count, sign = min(count, self.READ_MAX), -1 if newest_first else 1
         found = {
             place: event
@@ -116,12 +118,12 @@ class EventArchive:
     # ---- between voters -------------------------------------------------------------------------------
 
     async def gaps(self) -> list[Span]:
-        """Raises Refused."""
+        """Returns the revision spans whose events are missing. Raises Refused."""
         await self._use(self._load)
         return gaps(joined([*(self._covered or ()), *(span for span, _ in self._unwritten)]), self.revision)
 
     async def newest_of(self, wanted: Sequence[Span]) -> tuple[Span, list[Placed]] | None:
-        """The newest part of these revisions that the file has, with its events. Raises Refused."""
+        """Returns the newest part of these revisions that the file has, with its events. Raises Refused."""
         if not self._failing:
             await self._flush()
 
@@ -132,7 +134,7 @@ class EventArchive:
         return await self._use(read)
 
     async def add(self, span: Span, events: Sequence[Placed]) -> None:
-        """All events of these revisions. Raises Refused."""
+        """Stores `events`, which must be all events of these revisions. Raises Refused."""
         await self._use(self._store_events, [span], events, clock.unix_ms())
 
     # ---- the file -------------------------------------------------------------------------------------
@@ -186,7 +188,7 @@ class EventArchive:
         self._covered = covered
 
     async def _use(self, work: Callable[..., T], *arguments: Any) -> T:
-        """In a thread. Raises Refused. A damaged file is replaced by an empty one, which makes everything a gap."""
+        """Runs `work` in a thread. Raises Refused. A damaged file is replaced, which makes everything a gap."""
         async with self._lock:
             try:
                 return await trio.to_thread.run_sync(work, *arguments)

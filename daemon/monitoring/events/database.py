@@ -1,4 +1,4 @@
-"""The SQLite file of a voter's events. Every method blocks, and raises sqlite3.Error or OSError."""
+"""Stores a voter's events in an SQLite file. Every method blocks and may raise sqlite3.Error or OSError."""
 
 # ruff: noqa: S608  # conditions are constants of this file; values are always parameters
 
@@ -41,7 +41,7 @@ def is_damage(error: Exception) -> bool:
 
 
 class EventFile:
-    """Opens the file when it is first used. For one thread at a time."""
+    """Wraps the file, which it opens on first use. Only one thread may use it at a time."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -69,7 +69,7 @@ class EventFile:
             connection.close()
 
     def set_aside(self) -> None:
-        """The next use begins an empty file."""
+        """Renames the file to *.damaged, so that the next use starts an empty one."""
         self.close()
         for suffix in ("-wal", "-shm"):
             Path(f"{self.path}{suffix}").unlink(missing_ok=True)
@@ -79,7 +79,7 @@ class EventFile:
         return self._database.execute("select after, until from covered order by after").fetchall()
 
     def write(self, events: Sequence[tuple[Place, Event]], covered: Sequence[Span]) -> None:
-        """Both or neither. An event that is there already stays as it is."""
+        """Writes the events and the covered spans atomically. Existing events stay unchanged."""
         with self._database as database:
             database.executemany("insert or ignore into events values (?,?,?,?,?,?,?,?,?,?)", map(_columns, events))
             database.execute("delete from covered")
@@ -88,7 +88,7 @@ class EventFile:
     def read(
         self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool
     ) -> list[tuple[Place, Event]]:
-        """The next events beyond `start`. A few may not match. Also raises DecodeError."""
+        """Returns the next events beyond `start`, a few of which may not match. Also raises DecodeError."""
         tests: list[tuple[str, object]] = [
             ("instr(words, ?) = 1", wanted.kind),
             ("app = ?", wanted.app),
@@ -113,7 +113,7 @@ class EventFile:
         return self._select(f"{' and '.join(conditions)} order by {order} limit ?", (*values, count))
 
     def read_span(self, span: Span, count: int) -> tuple[Span, list[tuple[Place, Event]]]:
-        """The newest part of a span that has about `count` events, in whole revisions, and those."""
+        """Returns the newest whole revisions of `span` that hold about `count` events, and those events."""
         within = "revision > ? and revision <= ?"
         last = f"select revision from events where {within} order by revision desc limit 1 offset ?"
         if (row := self._database.execute(last, (*span, count)).fetchone()) is not None:
@@ -121,7 +121,7 @@ class EventFile:
         return span, self._select(within, span)
 
     def size_bytes(self) -> tuple[int, int]:
-        """What is in use, and the whole file, which never shrinks."""
+        """Returns the bytes in use and the size of the whole file, which never shrinks."""
         pages, free, size = (
             self._database.execute(f"pragma {name}").fetchone()[0]
             for name in ("page_count", "freelist_count", "page_size")
@@ -129,7 +129,7 @@ class EventFile:
         return (pages - free) * size, pages * size
 
     def prune(self, before_unix_ms: int, bytes_max: int) -> None:
-        """Above `bytes_max`, the tenant with the most events loses its oldest. The cluster counts as one tenant."""
+        """Deletes old events, then the largest tenant's oldest while above `bytes_max`. The cluster counts as one."""
         while self._delete("unix_ms < ?", before_unix_ms, PRUNED_TOGETHER_MAX):
             pass
         while self.size_bytes()[0] > bytes_max:

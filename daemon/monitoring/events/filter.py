@@ -1,4 +1,4 @@
-"""Which events a reader wants, and which revisions a voter has the events of. Pure."""
+"""Filters events, and computes which revision spans a voter has events for. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proto.objects_pb2 import Event
 from raft.schema import Owner
 from spec.app import DEFAULT_TENANT
 
-Place = tuple[int, int]  # an event's revision, and its position among the events of that; the same on every voter
+Place = tuple[int, int]  # an event's revision and its index within that revision; the same on every voter
 Span = tuple[int, int]  # the revisions after the first, up to the second
 
 SPANS_MAX = 1_000  # beyond it, the oldest gaps are given up
@@ -45,22 +45,22 @@ class EventFilter:
 
 
 def share_of(event: Event) -> str:
-    """Its tenant; empty for an event of the cluster itself."""
+    """Returns the event's tenant, or "" for an event of the cluster itself."""
     return (event.tenant or DEFAULT_TENANT) if owner_of_event(event) is Owner.TENANT else ""
 
 
 def is_notable(event: Event) -> bool:
-    """Not one of the steps that the cluster takes each task through."""
+    """Returns whether the event is anything but a routine step in a task's lifecycle."""
     return event.kind != "task" or bool(event.actor)
 
 
 def text_of(event: Event) -> str:
-    """What a search looks through."""
+    """Returns the text that a search matches against."""
     return f"{event.kind} {event.subject} {event.action} {event.actor} {event.message} {event.subject_id}".casefold()
 
 
 def joined(spans: Iterable[Span]) -> list[Span]:
-    """Sorted, and with those that touch made into one."""
+    """Returns the spans sorted, with those that touch merged."""
     found: list[Span] = []
     for after, until in sorted(spans):
         if found and after <= found[-1][1]:
@@ -71,14 +71,14 @@ def joined(spans: Iterable[Span]) -> list[Span]:
 
 
 def gaps(covered: Sequence[Span], until: int) -> list[Span]:
-    """What `covered`, which is joined, lacks up to a revision."""
+    """Returns the spans up to revision `until` that are missing from `covered`, which is sorted and merged."""
     ends = [0, *(end for _, end in covered)]
     starts = [*(min(start, until) for start, _ in covered), until]
     return [(end, start) for end, start in zip(ends, starts, strict=True) if end < start]
 
 
 def newest_overlap(some: Sequence[Span], others: Sequence[Span]) -> Span | None:
-    """Both are joined."""
+    """Returns the newest span common to both lists, which are sorted and merged."""
     ours, theirs = list(some), list(others)
     while ours and theirs:
         after, until = max(ours[-1][0], theirs[-1][0]), min(ours[-1][1], theirs[-1][1])

@@ -17,12 +17,12 @@ from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
 
 ASK_S_MAX = 5.0
-CATCH_UP_S = 8.0  # of the others; what none of them has by then is lost
+CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 600.0  # a voter that is down may be the only one that has them
 
 
 async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
-    """Until cancelled."""
+    """Fetches missing events from the other voters until cancelled."""
     backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
     while True:
         archive.gap_opened, done = trio.Event(), False
@@ -38,7 +38,7 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
 
 
 def _others(voter: VoterContext) -> list[objects.Node]:
-    """The leader first."""
+    """Returns the other voters, the leader first."""
     status = voter.member.status()
     nodes = (voter.store.get(objects.Node, each) for each in status.voters if each != voter.identity.node_id)
     return sorted(
@@ -47,7 +47,7 @@ def _others(voter: VoterContext) -> list[objects.Node]:
 
 
 async def _fill_from(voter: VoterContext, archive: EventArchive, node: objects.Node) -> bool:
-    """Whether the node has given all that it has."""
+    """Fetches missing events from the node, and returns whether it sent all that it has."""
     try:
         while await _fill_some(voter, archive, node):
             pass
@@ -57,7 +57,7 @@ async def _fill_from(voter: VoterContext, archive: EventArchive, node: objects.N
 
 
 async def _fill_some(voter: VoterContext, archive: EventArchive, node: objects.Node) -> bool:
-    """Whether the node had any."""
+    """Fetches one batch of missing events, and returns whether the node had any."""
     if not (gaps := await archive.gaps()):
         return False
     request = ReadEventsRequest(wanted=[RevisionRange(after=after, until=until) for after, until in gaps])

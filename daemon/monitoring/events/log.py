@@ -1,4 +1,4 @@
-"""The newest events in memory, for those in the daemon that act on them. archive.py adds them."""
+"""Keeps the newest events in memory for consumers within the daemon. archive.py adds them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EVENTS_MAX = 10_000
 
 
 class EventQueue:
-    """When it is full, the tenant with the most events loses its oldest. The cluster's own count as one tenant's."""
+    """Queues events. When full, it drops the oldest of the tenant with the most; the cluster counts as a tenant."""
 
     def __init__(self, events_max: int) -> None:
         self._events_max = events_max
@@ -37,7 +37,7 @@ class EventQueue:
                 self._pop(max(self._shares, key=lambda each: len(self._shares[each])))
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
-        """(events that came after `position`, the position after them); 0 is before all."""
+        """Returns the events after `position`, and the new position. Position 0 precedes all events."""
         new = (
             each for share in self._shares.values() for each in takewhile(lambda e: e[0] > position, reversed(share))
         )
@@ -59,19 +59,19 @@ class EventQueue:
 
 
 class EventLog:
-    """Readers keep a position and see a gap as a jump of it."""
+    """Holds recent events for readers, which keep a position and see a gap as a jump in it."""
 
     def __init__(self) -> None:
         self._events = EventQueue(EVENTS_MAX)
         self.changed = Signal()
 
     def add(self, events: list[objects.Event]) -> None:
-        """Takes events in and wakes who waits for `changed`."""
+        """Appends events and wakes the waiters of `changed`."""
         if not events:
             return
         self._events.extend(events)
         self.changed.set()
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
-        """As `EventQueue.after`."""
+        """Returns the events after `position`, and the new position."""
         return self._events.after(position)

@@ -1,4 +1,4 @@
-"""What happened, in words, from the changes of the store. Pure."""
+"""Derives human-readable events from changes to the store. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _ALERT_ACTIONS = {Alert.STATE_FIRING: "firing", Alert.STATE_RESOLVED: "resolved"
 
 
 def events_of(batch: ChangeBatch) -> list[objects.Event]:
-    """Events in the order of the changes; what nobody needs to read about gives none."""
+    """Returns the events of a batch in the order of its changes. Uninteresting changes produce none."""
     found = []
     for change in batch.changes:
         for action, message, warning in _message(change):

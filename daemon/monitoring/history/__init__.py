@@ -1,1 +1,1 @@
-"""What services, hosts, routes and volumes have used: kept on each host, and gathered when somebody asks."""
+"""Records the resource usage of services, hosts, routes and volumes on each host, and gathers it on request."""

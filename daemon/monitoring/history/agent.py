@@ -1,4 +1,4 @@
-"""Writes this host's history, and sends its summary to the hosts that keep it."""
+"""Writes this host's history, and sends its summary to the hosts that replicate it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 WAITING_TICKS_MAX = 20  # while the disk stalls; later ones are a gap
 SEND_S_MAX = 5.0
-SENDS_MAX = 32  # to one keeper in one round; enough for all 30 days
+SENDS_MAX = 32  # to one replica host in one round; enough for all 30 days
 SLOT_METRICS = ("cpu", "memory")  # in a summary
 
 
@@ -38,7 +38,7 @@ class HistoryAgent:
         self._ticks, self._routes = Ticks(), RouteRates()
         self._waiting, self._to_write = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
         self._minute_ended = trio.Event()
-        self._kept_until: dict[str, int] = {}  # by keeper, as it said last
+        self._kept_until: dict[str, int] = {}  # by replica host, as it last reported
         self._service_ids: tuple[int, dict[str, str]] = -1, {}  # with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
@@ -68,7 +68,7 @@ class HistoryAgent:
             await self._minute_ended.wait()
             self._minute_ended = trio.Event()
             kept_until: dict[str, int] = {}
-            extracts: dict[Span, history.HistoryExtract] = {}  # the last one, which the next keeper wants too
+            extracts: dict[Span, history.HistoryExtract] = {}  # caches the last one for the next replica host
             for node in candidates(self._node_id, self._view.nodes):
                 try:
                     kept_until[node.meta.id] = await self._send(node, extracts)
@@ -79,7 +79,7 @@ class HistoryAgent:
             self._kept_until = kept_until
 
     async def _send(self, host_volumes: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
-        """Until the keeper is up to date; returns where its summary ends."""
+        """Sends until the replica host is up to date, and returns the tick at which its summary ends."""
         first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
         kept_until = self._kept_until.get(host_volumes.meta.id, -1)
         for _ in range(SENDS_MAX):
@@ -91,7 +91,7 @@ class HistoryAgent:
                     extracts.clear()
                     extracts[span] = await self._archive.with_own(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
-            # Only now: a channel may be closed during any wait.
+            # Get the stub only now: a channel may be closed during any wait.
             stub = self._peers.host(host_volumes.meta.id, host_volumes.address, host_volumes.api_port)
             reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
             kept_until = reply.until_tick

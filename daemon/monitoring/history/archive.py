@@ -1,4 +1,4 @@
-"""All history on this host: its own, and the summaries that it keeps for others. The files are used in a thread."""
+"""Holds this host's own history and the summaries that it keeps for others. File access runs in a thread."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ POINTS_MAX = 400_000  # of one metric in one answer
 
 
 class Archive:
-    """Also the handler of the two methods by which hosts ask each other."""
+    """Owns the history files, and handles the two RPCs by which hosts read history and store summaries."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -33,7 +33,7 @@ class Archive:
         self._lock = trio.Lock()
 
     async def close_at_the_end(self) -> None:
-        """Runs until cancelled. A file that stayed open could keep the next archive of this process locked out."""
+        """Closes the files when cancelled. An open file could lock out the next archive of this process."""
         try:
             await trio.sleep_forever()
         finally:
@@ -59,7 +59,7 @@ class Archive:
             raise Refused(f"history cannot be read: {error}") from error
 
     async def keep_summary(self, request: history.KeepSummaryRequest, caller: Caller) -> history.KeepSummaryReply:
-        """A host can write only its own summary."""
+        """Extends the calling host's summary. A host can write only its own."""
         node_id = caller.peer.name if caller.peer is not None else ""
         if not is_id(node_id):
             raise Refused("only hosts have summaries")

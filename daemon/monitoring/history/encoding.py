@@ -1,7 +1,7 @@
-"""Lines as bytes, for the disk and for other hosts. Pure.
+"""Encodes history lines as bytes, for the disk and for other hosts. Pure.
 
 A line is its metrics' names and a newline, and for each metric the bits of the measured ticks, the totals, and the
-peaks where a cell has several ticks. Numbers are little-endian floats, transposed by byte so that they compress.
+peaks if a cell has several ticks. Numbers are little-endian floats, transposed by byte so that they compress.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def pack_line(line: Line) -> bytes:
 
 
 def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Line:
-    """Only these metrics, if any are named. Raises ValueError."""
+    """Decodes a line, keeping only `metrics` if any are named. Raises ValueError."""
     bits_bytes, floats_bytes = -(-span.ticks // 8), 4 * span.cells
     each_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
     plain = packed[1:]
@@ -80,7 +80,7 @@ def pack_span(span: Span) -> HistorySpan:
 
 
 def unpack_span(told: HistorySpan) -> Span:
-    """Raises ValueError."""
+    """Decodes and validates a span. Raises ValueError."""
     span = Span(told.start_tick, told.width_ticks, told.cells)
     if span.width not in WIDTHS_TICKS or span.start % span.width or not 0 <= span.start < 1 << 40:
         raise ValueError(f"no cell of {span.width} ticks starts at tick {span.start}")
@@ -97,7 +97,7 @@ def pack(span: Span, lines: Lines) -> HistoryExtract:
 
 
 def unpack(extract: HistoryExtract, lines_max: int, metrics: Collection[str] = ()) -> tuple[Span, Lines]:
-    """Raises ValueError."""
+    """Decodes an extract into its span and lines. Raises ValueError."""
     span = unpack_span(extract.span)
     if len(extract.lines) > lines_max or any(len(e.owner_id) + len(e.part) > NAME_BYTES_MAX for e in extract.lines):
         raise ValueError("too many lines, or too long a name")

@@ -1,4 +1,4 @@
-"""Asks the hosts for their history, and the keepers of summaries for that of hosts that do not answer."""
+"""Asks the hosts for their history, falling back on replicated summaries for hosts that do not answer."""
 
 from __future__ import annotations
 
@@ -27,22 +27,25 @@ _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 @dataclass(frozen=True)
 class _Holders:
-    """What asking all hosts has found."""
+    """Remembers which hosts had data when all were last asked."""
 
     asked_s: float  # monotonic
     span: Span
     node_ids: set[str]
 
     def hold(self, span: Span) -> bool:
-        """Whether it is about the same range, moved on by the time since."""
+        """Returns whether this entry is fresh and covers `span`, allowing for the time that has passed."""
         age_s = clock.monotonic_s() - self.asked_s
         moved_on = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
         return age_s < REMEMBERED_S and moved_on
 
 
 class Gatherer:
-    """Any host may have had a task once. In a large cluster, all are asked only every few minutes: a chart that is
-    refreshed asks those that had something, and those where its owners are now."""
+    """Answers history queries by asking the hosts, any of which may once have run a task.
+
+    In a large cluster, all hosts are asked only every few minutes. In between, a repeated query goes to the hosts
+    that had data and those where its services or volumes are now.
+    """
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
@@ -88,7 +91,7 @@ class _Gathering:
         self.silent: dict[str, history.SilentHistory] = {}
 
     def holders(self) -> set[str]:
-        """The hosts that have something for this question, or may have."""
+        """Returns the hosts that have, or may have, data for this query."""
         return (
             self._gave
             | self.silent.keys()
@@ -105,7 +108,7 @@ class _Gathering:
         await ask_each(sorted(node_ids), one)
 
     def _absent(self) -> list[str]:
-        """Hosts with a summary that did not answer, or were removed."""
+        """Returns the hosts that have a replicated summary and did not answer or were removed."""
         store = self._voter.store
         return sorted(each for each in self._keepers if each in self.silent or store.get(objects.Node, each) is None)
 
@@ -122,7 +125,7 @@ class _Gathering:
         await ask_each(self._absent(), one)
 
     async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
-        """Why it did not work; empty if it did."""
+        """Fetches and merges one host's data. Returns why that failed, or "" on success."""
         try:
             asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
             told: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]

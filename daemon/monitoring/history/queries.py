@@ -1,4 +1,4 @@
-"""What a request for history asks of the hosts, and the reply that their lines make. Pure."""
+"""Turns a history request into a query for the hosts, and their lines into the reply. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ TARGETS_MAX = 1_000
 
 @dataclass(frozen=True)
 class Owner:
-    """A service, host or volume that the caller may see."""
+    """Names a service, host or volume that the caller may see."""
 
     name: str
     tenant: str
@@ -69,7 +69,7 @@ class Question:
         )
 
     def gathered_span(self) -> Span:
-        """Peaks of several hosts are added up. In smaller cells, fewer of them are peaks of different moments."""
+        """Returns the span to request. Hosts' peaks are summed, so finer cells add fewer peaks of different moments."""
         span = self.span
         if self.kind == history.HISTORY_KIND_SERVICE:
             series = len(self.metrics) * len(self.owners) * max(len(self.node_ids), 1)
@@ -85,7 +85,7 @@ class Question:
 
 
 def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: int, all_tenants: bool) -> Question:
-    """Raises Refused."""
+    """Validates the request and resolves its targets. Raises Refused."""
     units = UNITS.get(request.kind)
     if units is None:
         raise Refused(f"there is no history of kind {request.kind}")
@@ -113,8 +113,10 @@ def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
 
 
 def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span, int]:
-    """The range in the smallest cells that `points_max` allows, and its last tick plus one. What is in the future
-    or no longer kept is left out."""
+    """Returns the range in the smallest cells that `points_max` allows, and its last tick plus one.
+
+    Future and expired ticks are left out.
+    """
     if min(request.since_unix_ms, request.until_unix_ms, request.last_ms) < 0:
         raise Refused("times and durations cannot be negative")
     until_ms = min(request.until_unix_ms or now_unix_ms, now_unix_ms)
@@ -138,7 +140,7 @@ def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span
 def _targets(
     store: Store, kind: int, targets: Sequence[str]
 ) -> Iterator[tuple[objects.Node | objects.Volume | objects.Service, str]]:
-    """Each with the slot that was named, if one was."""
+    """Yields each target object with the slot that was named, or with ""."""
     if kind == history.HISTORY_KIND_HOST:
         nodes = [lookup.find_node(store, each) for each in targets] if targets else store.table(objects.Node)
         yield from ((node, "") for node in nodes)
@@ -169,7 +171,7 @@ def _is_of(app: objects.App, stored: objects.Service | objects.Volume) -> bool:
 
 
 def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
-    """A slot has a history also when its tasks are forgotten."""
+    """Resolves `target` to a service and a slot or "". A slot has history even after its tasks are deleted."""
     try:
         return lookup.find_service(store, target), ""
     except Refused as refusal:
@@ -195,7 +197,7 @@ def _whereabouts(store: Store, kind: int, owners: Mapping[str, Owner]) -> Iterat
 
 
 def reply_of(question: Question, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
-    """`hosts`: the names of those that measured each line."""
+    """Builds the reply. `hosts` has the names of the hosts that measured each line."""
     span, units = question.span, UNITS[question.kind]
     reply = history.ReadHistoryReply(
         start_unix_ms=span.start * TICK_MS, step_ms=span.width * TICK_MS, points=span.cells

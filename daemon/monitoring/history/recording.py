@@ -13,8 +13,11 @@ Values = Iterator[tuple[Key, dict[str, float]]]
 
 
 class Ticks:
-    """Samples come on the monotonic clock's beat, which may fall on the border of two ticks. Counting them avoids a
-    tick with two samples beside one with none."""
+    """Assigns samples to ticks.
+
+    Samples follow the monotonic clock and may fall on the border between two ticks. Counting them avoids a tick with
+    two samples beside one with none.
+    """
 
     def __init__(self) -> None:
         self._last: tuple[int, float] | None = None
@@ -55,13 +58,14 @@ def _rates(rates: Rates | None) -> dict[str, float]:
 
 
 class RouteRates:
-    """Requests and errors a second, from counters that start again with the proxy."""
+    """Computes requests and errors per second from counters that reset when the proxy restarts."""
 
     def __init__(self) -> None:
         self._before: tuple[float, Mapping[Flow, Counts]] | None = None
 
     def values(self, counted: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
-        """`counted`: monotonic seconds and the counters then. `service_ids`: by the name that the proxy uses."""
+        """Yields route rates. `counted` is (monotonic seconds, counters); `service_ids` is keyed by the proxy's
+        names."""
         before, self._before = self._before, counted
         if before is None or counted is None or counted[0] <= before[0]:
             return
@@ -76,7 +80,7 @@ class RouteRates:
 
 
 def lines_of(tick: int, values: Values) -> Lines:
-    """Values of one key are added up: the tasks of a service, or the callers of a route."""
+    """Builds the lines of one tick, summing values with the same key: a service's tasks or a route's callers."""
     sums: dict[Key, dict[str, float]] = {}
     for key, measured in values:
         line = sums.setdefault(key, {})

@@ -1,7 +1,7 @@
-"""Measurements over time, in a form that can be resampled and added up without closing its gaps. Pure.
+"""Represents time series that can be resampled and summed while keeping their gaps. Pure.
 
-Time is counted in ticks. A cell of several ticks has the total and the peak of their values, and one bit a tick says
-whether it was measured. So a slot that moves to another host in the middle of a cell is not counted twice.
+Time is counted in ticks. A cell of several ticks has the total and the peak of their values, and one bit per tick
+says whether it was measured. So a slot that moves to another host in the middle of a cell is not counted twice.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ WIDTHS_TICKS = (1, 2, 4, 20, 40, 60, 120, 240, 480, 720, 1440, 2880, DAY_TICKS, 
 
 
 class Span(NamedTuple):
-    """`start` is a multiple of `width`; both are ticks."""
+    """Describes a range of cells. `start` and `width` are in ticks, and `start` is a multiple of `width`."""
 
     start: int
     width: int
@@ -38,7 +38,7 @@ class Span(NamedTuple):
 
 
 def span_over(start: int, end: int, width: int) -> Span:
-    """The whole cells that hold these ticks."""
+    """Returns the span of whole cells that covers these ticks."""
     first = start // width
     return Span(first * width, width, -(-end // width) - first)
 
@@ -59,7 +59,7 @@ class Series:
         return cls(Span(tick, 1, 1), array("f", [value]), array("f", [value]), 1)
 
     def points(self) -> tuple[list[float], list[float]]:
-        """Mean and maximum of each cell; NaN in a gap."""
+        """Returns the mean and the maximum of each cell, with NaN in gaps."""
         counts = _counts(self.measured, self.span)
         return (
             [total / count if count else math.nan for total, count in zip(self.totals, counts, strict=True)],
@@ -67,7 +67,7 @@ class Series:
         )
 
     def cut(self, start: int, end: int) -> Series:
-        """Its cells that overlap these ticks, of which there must be one."""
+        """Returns the cells that overlap these ticks. At least one must."""
         own = self.span
         span = span_over(max(start, own.start), min(end, own.end), own.width)
         first = (span.start - own.start) // own.width
@@ -93,7 +93,7 @@ class Series:
         return Series(span, array("f", totals), array("f", peaks), measured)
 
     def add(self, other: Series) -> None:
-        """What another host measured, or this one at another time. Peaks add up where both measured at once."""
+        """Adds the measurements of another host or another time. Peaks are summed where both measured at once."""
         if other.span.end <= self.span.start or other.span.start >= self.span.end:
             return
         own = self.span
@@ -107,7 +107,7 @@ class Series:
         self.measured |= other.measured << shift
 
     def overlay(self, newer: Series) -> None:
-        """Takes the cells in which `newer` has measurements. It has the same width and lies within this span."""
+        """Overwrites the cells that `newer` has measured. It must have the same width and lie within this span."""
         width, shift = self.span.width, newer.span.start - self.span.start
         replaced = 0
         for index, count in enumerate(_counts(newer.measured, newer.span)):
@@ -119,7 +119,7 @@ class Series:
 
 
 def _counts(measured: int, span: Span) -> list[int]:
-    """How many ticks of each cell were measured."""
+    """Returns how many ticks of each cell were measured."""
     if measured.bit_count() in (0, span.ticks):
         return [span.width if measured else 0] * span.cells
     bits = f"{measured:b}"[::-1]
@@ -127,7 +127,7 @@ def _counts(measured: int, span: Span) -> list[int]:
 
 
 class Key(NamedTuple):
-    """What a line is about. Ids, not names: a name may pass to another tenant."""
+    """Identifies the subject of a line. It uses ids, since a name may pass to another tenant."""
 
     kind: int  # a HistoryKind
     owner_id: str  # of the service, node or volume

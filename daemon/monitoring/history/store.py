@@ -1,10 +1,10 @@
-"""One host's history in an SQLite file. Blocking, and for one thread at a time.
+"""Stores one host's history in an SQLite file. Calls block, and only one thread may make them at a time.
 
-There are two tiers, fine and coarse. Each is cut into periods of 120 cells, with one row for a line in a period. The
-fine period that is being filled is in memory, with a journal of one row a write; when it ends, it goes into both tiers.
+There are two tiers, fine and coarse. Each is cut into periods of 120 cells, with one row per line and period. The
+current fine period is in memory, with a journal of one row per write; when it ends, it goes into both tiers.
 
-A tier keeps the periods that were written last, whatever their time: a clock that jumps ahead deletes nothing. After a
-clock was set back, new measurements replace those of the same time.
+A tier keeps the periods that were written last, whatever their time: a clock that jumps ahead deletes nothing. After
+a clock was set back, new measurements replace those of the same time.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ SUMMARY = Layout(Tier(4, DAY_TICKS, 12 << 20), Tier(120, KEPT_TICKS, 12 << 20))
 
 @dataclass(frozen=True)
 class Choice:
-    """Which lines and metrics to read. What is empty does not restrict."""
+    """Selects the lines and metrics to read. An empty field matches everything."""
 
     kind: int | None = None
     owner_ids: frozenset[str] = frozenset()
@@ -85,7 +85,7 @@ class Choice:
 
 
 class HistoryStore:
-    """No method fails for the disk's sake: what cannot be written is lost with the fine period, or with the daemon."""
+    """Stores history and never raises for disk errors: unwritten data is lost when the fine period or daemon ends."""
 
     def __init__(self, path: Path, layout: Layout) -> None:
         self.path, self.layout = path, layout
@@ -107,19 +107,19 @@ class HistoryStore:
                 Path(f"{self.path}{suffix}").unlink()
 
     def until_tick(self) -> int:
-        """The end of what was written last; 0 if nothing was."""
+        """Returns the tick at which the last write ended, or 0 if there was none."""
         self._connect()
         return self._until_tick
 
     def first_tick(self) -> int | None:
-        """Nothing is older."""
+        """Returns the start of the oldest period, or None if there is none."""
         starts = [start for (start,) in self._select("SELECT min(start) FROM periods") if start is not None]
         return min([*starts, *([self._period.start] if self._period else [])], default=None)
 
     # ---- writing -------------------------------------------------------------------------------------
 
     def write(self, span: Span, lines: Lines) -> None:
-        """Cells of one period of either tier. Raises ValueError if they are not."""
+        """Writes cells of either tier. Raises ValueError unless they lie within one period."""
         tier = self.layout.fine if span.width == self.layout.fine.width else self.layout.coarse
         period = tier.period(span.start)
         if span.width != tier.width or span.end > period.end:
@@ -135,7 +135,7 @@ class HistoryStore:
         self._change(lambda database: _journal(database, extract))
 
     def _take(self, span: Span, lines: Lines) -> Lines:
-        """Into the open period; returns those for which it had room."""
+        """Merges lines into the open period, and returns those that fit."""
         period = self.layout.fine.period(span.start)
         if period != self._period:
             self._period, self._open = period, {}
@@ -159,7 +159,7 @@ class HistoryStore:
     # ---- reading -------------------------------------------------------------------------------------
 
     def read(self, span: Span, choice: Choice) -> tuple[Lines, bool]:
-        """The lines that have measurements in the span, and whether some were left out."""
+        """Returns the lines that have measurements in the span, and whether some were left out."""
         found: Lines = {}
         truncated = False
         end = min(span.end, choice.until_tick or span.end)
@@ -171,14 +171,14 @@ class HistoryStore:
         return found, truncated
 
     def has_any(self, span: Span, choice: Choice) -> bool:
-        """Whether `read` may find something."""
+        """Returns whether `read` may find something."""
         coarse = self.layout.coarse
         keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
         stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
         return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
 
     def _pieces(self, span: Span, until: int, choice: Choice) -> Iterator[tuple[Key, Line]]:
-        """Each moment once, from the fine tier where that is needed and has it."""
+        """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
         fine, coarse = self.layout.fine, self.layout.coarse
         self._connect()
         periods = set(self._periods(fine, span)) if span.width < coarse.width else set()
@@ -189,7 +189,7 @@ class HistoryStore:
             rest.append((start, min(period.start, until)))
             start = period.end
         rest.append((start, until))
-        # Newest first: if lines are left out, then those that ended long ago.
+        # Newest first, so that truncation drops the lines that ended long ago.
         for period in sorted((each for each in periods if each.start < until), reverse=True):
             lines = dict(self._stored(period, choice))
             for key, line in self._open.items() if period == self._period else ():
@@ -254,7 +254,7 @@ class HistoryStore:
             return []
 
     def _change(self, change: Callable[[sqlite3.Connection], object]) -> None:
-        """In one transaction."""
+        """Runs `change` in one transaction."""
         try:
             if database := self._connect():
                 with database:
@@ -283,7 +283,7 @@ def _fits(line: Line, newer: Line) -> bool:
 
 
 def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Line:
-    """A damaged row is a gap."""
+    """Decodes a row, treating a damaged one as a gap."""
     try:
         return unpack_line(packed, period, metrics)
     except (ValueError, TypeError):
@@ -297,7 +297,7 @@ def _within(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterat
 
 
 def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -> Lines:
-    """Lays the lines over those that the period has, and returns the result. Makes room first."""
+    """Overlays the lines on those stored for the period, and returns the result. Prunes old periods first."""
     if not lines:
         return {}
     where = (period.width, period.start)
@@ -312,7 +312,7 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
         overlay_line(line, newer, period)
         packed = pack_line(line)
         grown_bytes = len(packed) - len(before[0]) if before else len(packed) + 2 * len(key.part) + ROW_OVERHEAD_BYTES
-        if size_bytes + grown_bytes <= tier.bytes_max // 2:  # no period takes all others with it
+        if size_bytes + grown_bytes <= tier.bytes_max // 2:  # one period must not evict all others
             size_bytes += grown_bytes
             whole[key] = line
             rows.append((*where, *key, packed))

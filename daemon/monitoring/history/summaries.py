@@ -1,7 +1,7 @@
-"""Which hosts keep a host's summary, and what they lack of it. Pure.
+"""Chooses the hosts that replicate a host's summary, and what to send them next. Pure.
 
-A host's keepers are those that follow it in the ring of ids. So each host sends to two and keeps about two, whatever
-the size of the cluster, and the leader has no part in it.
+A host's replicas are on the hosts that follow it in the ring of ids. So each host sends to two and keeps about two
+summaries, whatever the size of the cluster, and the leader has no part in it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ CANDIDATES_MAX = 8
 
 
 def candidates(own_id: str, nodes: Sequence[Node]) -> list[Node]:
-    """In the order in which to try them. The first is in another zone, if one of them is."""
+    """Returns possible replica hosts in the order in which to try them. The first is in another zone, if any is."""
     zone = next((_zone(node) for node in nodes if node.meta.id == own_id), "")
     others = (node for node in nodes if node.meta.id != own_id)
     ring = heapq.nsmallest(CANDIDATES_MAX, others, key=lambda node: (node.meta.id < own_id, node.meta.id))
@@ -32,7 +32,7 @@ def _zone(node: Node) -> str:
 
 
 def next_span(kept_until: int, first: int, recorded_until: int) -> Span | None:
-    """What to send to a keeper next; None if it is up to date. `first`: the oldest tick that the host may have."""
+    """Returns the next span to send to a replica host, or None if it is current. No data is older than `first`."""
     fine, coarse = SUMMARY.fine, SUMMARY.coarse
     end = recorded_until - recorded_until % fine.width
     if kept_until > end:  # the clock was set back

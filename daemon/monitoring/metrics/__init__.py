@@ -1,1 +1,1 @@
-"""Metrics for Prometheus: the families of tasks, hosts and the cluster, and the port that serves them."""
+"""Collects Prometheus metrics of tasks, hosts and the cluster, and serves them on the metrics port."""

@@ -1,6 +1,7 @@
-"""Metrics of the whole cluster. Only the leader serves them, so that no sum counts them twice.
+"""Collects the metrics of the whole cluster. Only the leader serves them, so that no sum counts them twice.
 
-All are gauges of the stored state: the next leader goes on with the same values."""
+All are gauges of the stored state, so the next leader continues with the same values.
+"""
 
 from __future__ import annotations
 

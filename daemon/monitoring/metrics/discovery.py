@@ -1,4 +1,4 @@
-"""Targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/)."""
+"""Lists targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/)."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ Group = dict[str, Any]
 
 
 def _host_address(store: Store, node: objects.Node) -> str:
-    """Between sites only the overlay is both unambiguous and encrypted."""
+    """Returns the address to scrape. Between sites, only the overlay is both unambiguous and encrypted."""
     return node.network.tunnel_address if is_stretched(cluster_of(store)) else node.address
 
 
 async def host_targets(store: Store, visible: Visible) -> list[Group]:
-    """Hosts that are down too, so that `up` tells of them."""
+    """Returns the hosts' targets, including hosts that are down, so that Prometheus' `up` metric shows them."""
     groups, cluster = [], cluster_of(store).meta.name
     for number, node in enumerate(list(store.table(objects.Node))):
         if number % TASKS_AT_ONCE_MAX == 0:
@@ -43,7 +43,7 @@ async def host_targets(store: Store, visible: Visible) -> list[Group]:
 
 
 async def service_targets(store: Store, visible: Visible, boundary: FaultBoundary = NO_BOUNDARY) -> list[Group]:
-    """The running tasks, ready or not, of services with `x-fairway.metrics`."""
+    """Returns targets for the running tasks, ready or not, of services with `x-fairway.metrics`."""
     groups: list[Group] = []
     services = {each.meta.id: each for each in store.table(objects.Service) if each.spec.HasField("metrics")}
     boundary.keep_only(services)
@@ -74,5 +74,5 @@ def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.
 
 
 def _meta_labels(kind: str, labels: Mapping[str, str]) -> dict[str, str]:
-    """One name that Prometheus cannot take would make it refuse the whole list."""
+    """Returns meta labels with sanitised names, since one invalid name makes Prometheus reject the whole list."""
     return {f"__meta_fairway_{kind}_label_{re.sub('[^A-Za-z0-9_]', '_', key)}": labels[key] for key in sorted(labels)}

@@ -1,4 +1,4 @@
-"""What the metrics port serves."""
+"""Defines the pages that the metrics port serves."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def pages(registry: Registry, voter: VoterContext | None, reports: Reports) -> d
 
 
 async def _discover(voter: VoterContext | None, targets: Targets, visible: Visible) -> str:
-    """Also without a majority: a Prometheus that starts then still has hosts to scrape."""
+    """Returns the targets as JSON, even without a majority, so that a starting Prometheus has hosts to scrape."""
     if voter is None:
         raise Refused("this host is a worker; ask a voter for service discovery", Kind.NOT_FOUND)
     groups, pieces = await targets(voter.store, visible), []

@@ -1,4 +1,4 @@
-"""What this host's proxy has counted, as metrics."""
+"""Exports the counters of this host's proxy as metrics."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ class RouteMetrics:
 
 
 def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, str], int]) -> Iterator[Family]:
-    """`answered`: by the full name of a route and a status. The routes in the cluster bound the number of series."""
+    """Yields the route metrics. `answered` counts the proxy's own responses by full route name and status.
+
+    The number of routes in the cluster bounds the number of series.
+    """
     requests: list[Sample] = []
     durations: list[Sample] = []
     for flow, each in sorted(counts.items()):
@@ -52,7 +55,7 @@ def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, st
 
 
 def _owner(service: str) -> Owner:
-    """Of [TENANT/]APP/SERVICE."""
+    """Returns the owner of a service named [TENANT/]APP/SERVICE."""
     if not service:
         return Owner()
     tenant, app, _ = [DEFAULT_TENANT, "", *service.split("/")][-3:]

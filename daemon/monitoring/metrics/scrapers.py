@@ -1,4 +1,4 @@
-"""Who asks for metrics, and what they may see. A voter looks in its store; a worker asks a voter and remembers."""
+"""Authenticates scrapers and decides what they may see. A voter reads its store; a worker caches a voter's answer."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ from proto.process.grpc_trio import call
 from proto.rules.roles import Verb
 from raft.store import Store
 
-FRESH_S = 60.0  # for which a worker believes an answer. Revocations reach it at once, through its session.
+FRESH_S = 60.0  # for which a worker caches an answer. Revocations reach it at once, through its session.
 STALE_S_MAX = 24 * 3600.0  # while no voter answers, which is when metrics matter most
 VOTER_S_MAX = 1.5
 VOTERS_ASKED_MAX = 4
 REMEMBERED_MAX = 4096  # credentials
-WRONG_PER_MINUTE_MAX = 30  # from one address, that a worker asks voters about
+WRONG_PER_MINUTE_MAX = 30  # wrong credentials from one address that a worker checks with voters
 _UNKNOWN = "the cluster does not know this token"
 _Key = tuple[str, str, bytes]
 
 
 def check_scraper(store: Store, asked: CheckScraperRequest, now_unix_ms: int) -> CheckScraperReply:
-    """Pure."""
+    """Returns the scopes that a credential may view, or a refusal. Pure."""
     if asked.kind not in (PeerKind.ACCOUNT.value, PeerKind.OPERATOR.value):
         return CheckScraperReply(refusal="a host's certificate gives no access to metrics")
     if asked.HasField("secret"):
@@ -73,14 +73,15 @@ class Scrapers:
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
-        """`store` is None on a worker. `voters`: whom it asks, in this order."""
+        """`store` is None on a worker. `voters` returns the voters to ask, in order."""
         self._identity, self._revocations, self._store = identity, revocations, store
         self._peers, self._voters = peers, voters
         self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
         self._wrong = Tally(WRONG_PER_MINUTE_MAX, 60_000, REMEMBERED_MAX)
 
     async def admit(self, authorization: str, certificate_der: bytes | None, address: str) -> Visible:
-        """For each request, since a connection may outlast its credential. Raises Refused."""
+        """Returns what the caller may see. Runs per request: a connection may outlast its credential. Raises
+        Refused."""
         asked = self._by_certificate(certificate_der) if certificate_der and not authorization else _by(authorization)
         if self._store is not None:
             reply = check_scraper(self._store, asked, clock.unix_ms())

@@ -1,4 +1,4 @@
-"""The metrics port: HTTP/1.1 over TLS, GET and HEAD only."""
+"""Serves the metrics port: HTTP/1.1 over TLS, GET and HEAD only."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class MetricsServer:
         self._room = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
 
     async def run(self, address: str, port: int) -> None:
-        """Until cancelled. Waits for a port that is taken: the host works without it."""
+        """Serves until cancelled. If the port is taken it keeps retrying, since the host works without it."""
         listener = await self._listen(address, port)
         async with trio.open_nursery() as nursery, listener:
             self._opened()

@@ -1,4 +1,4 @@
-"""The collector's samples as metrics of tasks, services, volumes and the host."""
+"""Exports the collector's samples as metrics of tasks, services, volumes and the host."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class UsageMetrics:
         self._services = {key: each for key, each in self._services.items() if now_s - each.seen_s < SERVICE_KEPT_S}
 
     def _note_services(self, now_s: float) -> None:
-        """Prometheus sees the first increase only of a counter that it has seen at 0."""
+        """Creates each service's counters at 0, since Prometheus would otherwise miss their first increase."""
         for task in self._view.tasks:
             if not spec_of(task).job.once:  # each `fairway run` has a name of its own
                 self._totals(slot_of(task), now_s)

@@ -1,1 +1,1 @@
-"""Lists in pages and the overview: what a large cluster tells without sending all its objects."""
+"""Builds paginated lists and the overview, so that a large cluster need not send all its objects."""

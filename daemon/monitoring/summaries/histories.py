@@ -1,4 +1,4 @@
-"""Pages of events and of audit records, newest first."""
+"""Builds pages of events and of audit records, newest first."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
 from spec.audit import record_line
 
-EXAMINED_MAX = 20_000  # for one page, which is short then
+EXAMINED_MAX = 20_000  # for one page, which is cut short at this limit
 _NUMBER_MAX = (1 << 60) - 1  # keys count down from it
 _KEY = re.compile(r"([0-9a-f]{15}) (\S+)")
 _EVENT_KEY = re.compile(r"([0-9a-f]{15}) ([0-9a-f]{15})")
@@ -33,7 +33,7 @@ _BAD_KEY = "`after` must be the `next` of a page of the same kind"
 
 
 def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
-    """Lets the file's indexes leave out other tenants and apps. It does not replace `may_see_event`."""
+    """Narrows the filter to the caller's tenants and app, to use the indexes. It does not replace `may_see_event`."""
     grants = access.rights.with_verb(access.verb)
     tenants = {access.tenant} if access.confined else {grant.tenant for grant in grants}
     apps = {grant.app for grant in grants}
@@ -44,7 +44,7 @@ def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
 async def newest_events(
     archive: EventArchive, store: Store, access: Access, wanted: EventFilter, count: int, start: Place | None = None
 ) -> tuple[list[tuple[Place, objects.Event]], Place | None]:
-    """Up to `count` that the caller may see, and where to go on; None at the end."""
+    """Returns up to `count` events that the caller may see, and the position to continue from (None at the end)."""
     found: list[tuple[Place, objects.Event]] = []
     wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
     while looked_at < max(EXAMINED_MAX, 2 * count):
@@ -94,7 +94,7 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
 
 
 async def audit_page(index: AuditIndex, access: Access, query: Query) -> SummaryPage:
-    """`access`: as for ListAudit."""
+    """Returns a page of the audit records that `access` may see, by the same rules as ListAudit."""
     store = index.store
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
@@ -115,7 +115,7 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
 
 
 def _records_after(index: AuditIndex, after: str) -> Iterator[tuple[str, str]]:
-    """Keys and ids, in the order of the keys."""
+    """Yields the key and id of each record after `after`, in key order."""
     entries = index.entries
     end = len(entries)
     if after:

@@ -1,4 +1,4 @@
-"""Pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row."""
+"""Builds pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it
 
 
 class Lists:
-    """For one answer to one caller. Whoever sees a service sees its tasks, so they are not checked one by one."""
+    """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
 
     def __init__(self, store: Store, tallies: Tallies, leader_id: str) -> None:
         self.store, self.tallies, self.leader_id = store, tallies, leader_id
@@ -42,7 +42,7 @@ class Lists:
         return {service.meta.id: service for service in self.store.table(objects.Service)}
 
     async def page(self, query: Query) -> SummaryPage:
-        """Raises Refused for an unknown node."""
+        """Returns the page that the query asks for. Raises Refused for an unknown node."""
         if query.kind == Query.KIND_TASK:
             matches, total = await self._task_matches(query)
         else:
@@ -133,7 +133,7 @@ class Lists:
         return found
 
     async def _task_matches(self, query: Query) -> tuple[list[Match], int]:
-        """At least those of the page and one more, and how many there are in all."""
+        """Returns at least the page's matches and one more, and the total number of matches."""
         chosen = self._chosen_tasks(query)
         services = sorted(
             (_key(service), service)
@@ -159,7 +159,7 @@ class Lists:
         return matches, total
 
     def _chosen_tasks(self, query: Query) -> dict[str, list[objects.Task]] | None:
-        """By service, where the query names a task or a node."""
+        """Returns the tasks by service id if the query names a task or a node, and None otherwise."""
         node_id = self._node_id(query)
         if not (query.id or node_id):
             return None

@@ -1,4 +1,4 @@
-"""The counts and problems of what one caller sees."""
+"""Counts the objects that one caller sees, and lists their problems."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NODE_PROBLEMS_MAX = 20  # where there are others too: a lost rack must not hide 
 
 
 async def overview_of(lists: Lists) -> Overview:
-    """Without the changes, which come from the events."""
+    """Returns the overview without its recent changes, which come from the events."""
     store, overview = lists.store, Overview()
     counts = overview.counts
     overview.cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")

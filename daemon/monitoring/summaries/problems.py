@@ -1,4 +1,4 @@
-"""What is wrong with a host, a service or a volume right now. Pure."""
+"""Determines what is currently wrong with a host, a service or a volume. Pure."""
 
 from __future__ import annotations
 
@@ -53,12 +53,12 @@ def volume_problem(volume: objects.Volume) -> Problem | None:
 
 
 def last_run(service: objects.Service) -> objects.JobRun | None:
-    """The newest that has ended."""
+    """Returns the job's newest finished run."""
     return next((run for run in reversed(service.runs) if run.outcome), None)
 
 
 def _waits(rollout: objects.Rollout, reason: str) -> bool:
-    """The message of one that goes back says why it does, and not what it waits for."""
+    """Returns whether the rollout is held up. A rollback's message gives its cause, so it does not count."""
     return bool(reason or (rollout.message and not rollout.back_to))
 
 

@@ -1,4 +1,4 @@
-"""What a query may ask for, and the keys by which its pages follow each other. Pure."""
+"""Validates list queries and builds pagination keys. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _FILTERS = {
 
 
 def check_query(query: Query) -> None:
-    """Raises Refused."""
+    """Raises Refused if the query has no kind, uses a filter that does not apply, or exceeds a limit."""
     if query.kind not in _FILTERS:
         raise Refused(f"a query needs a kind: {', '.join(map(Query.Kind.Name, _FILTERS))}")
     for field, value in query.ListFields():
@@ -54,5 +54,5 @@ def has_words(words: tuple[str, ...], *texts: str) -> bool:
 
 
 def key_of(*names: str, identifier: str) -> str:
-    """Sorts host-2 before host-10. A space sorts before every character of a name."""
+    """Returns a sort key that puts host-2 before host-10. A space sorts before every character of a name."""
     return f"{_DIGITS.sub(lambda digits: digits[0].zfill(6), ' '.join(names))} {identifier}"

@@ -1,4 +1,4 @@
-"""What the tasks of each service add up to, kept until one of them changes."""
+"""Counts the tasks of each service, and caches the counts until the service or a task changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from daemon.state.tasks import age_key, alive, done_well, ended, ending, is_hist
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-CHANGES_KEPT_MAX = 2_000  # between two questions; after more, everything is counted again
+CHANGES_KEPT_MAX = 2_000  # between two queries; after more, everything is counted again
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class Tally:
 
 
 class Tallies:
-    """Does no work unless it is asked."""
+    """Caches each service's tally, computing it only on request."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -97,7 +97,7 @@ def _has_failed(task: objects.Task) -> bool:
 
 
 def _find_suspect(tally: Tally, tasks: Sequence[objects.Task]) -> None:
-    """A task that has failed comes before one that waits, since it has a log."""
+    """Picks the task that best explains a shortfall. A failed task beats a waiting one, since it has a log."""
     slots: dict[int, list[objects.Task]] = {}
     for task in sorted(tasks, key=age_key, reverse=True):
         slots.setdefault(task.slot, []).append(task)

@@ -1,4 +1,4 @@
-"""Long loops that share the event loop."""
+"""Lets long loops yield to the event loop."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ITEMS_PER_TURN = 100
 
 
 class Yielder(Generic[T]):
-    """For `async for`. Unlike an async generator, it needs no closing when the loop ends early."""
+    """Wraps an iterable for `async for`. Unlike an async generator, it needs no closing when the loop ends early."""
 
     def __init__(self, items: Iterable[T]) -> None:
         self._items = enumerate(items, 1)

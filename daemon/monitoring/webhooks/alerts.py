@@ -28,7 +28,7 @@ REFUSALS_MAX = 5  # in one round
 
 
 class AlertSender:
-    """See alerts_plan.py. A message is repeated only if the leader is lost between its delivery and the next commit."""
+    """Sends what alerts_plan.py finds due. A message repeats only if the leader is lost between delivery and commit."""
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context
@@ -69,7 +69,7 @@ class AlertSender:
                 await trio.sleep(GATHER_S)
 
     async def _send_all(self, webhook: Webhook, repeat: bool) -> Answer | None:
-        """The last failure, if any. A message that is refused for what it holds keeps no other from being sent."""
+        """Sends the due messages and returns the last failure, if any. A rejected message does not block the others."""
         context, tried, failures = self._context, set[str](), list[Answer]()
         while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
             try:
@@ -91,7 +91,7 @@ class AlertSender:
         return failures[-1] if failures else None
 
     async def _mark(self, webhook: Webhook, message: Message) -> None:
-        """Until it is stored or this host no longer leads, since the message would be sent again otherwise."""
+        """Records a delivery, retrying while this host leads, since the message would otherwise be sent again."""
         while True:
             try:
                 writer = self._context.leading().writer
@@ -100,7 +100,7 @@ class AlertSender:
                 await trio.sleep(PACE_S)
 
     async def _back_off(self, webhook: Webhook, failure: Answer, failures: int) -> None:
-        """A new alert ends the wait, but not what the receiver has asked for."""
+        """Waits after a failure. A new alert ends the wait, but not before the receiver's Retry-After has passed."""
 
         def notices() -> set[str]:
             return {each.meta.id for each in self._context.store.table(Notice).by("webhook", webhook.meta.id)}

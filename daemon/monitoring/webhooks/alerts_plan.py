@@ -1,7 +1,7 @@
-"""Which alerts a webhook has to hear of, and in which messages. Pure.
+"""Decides which alerts to send to a webhook, and groups them into messages. Pure.
 
-A Notice is stored before an alert is sent, marked when the webhook has taken it, and deleted when it has taken the
-alert's end. So any leader knows what is left to do.
+A Notice is stored before an alert is sent, marked when the webhook has accepted it, and deleted when the webhook has
+accepted the alert's resolution. So any leader knows what is left to do.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import PLAN_BYTES_MAX
 from spec.webhooks import ALERT, gets_alerts
 
-GROUP_INTERVAL_MS = 60_000  # that further changes of a group are gathered for, unless all of it has ended
-UNSENT_KEPT_MS = 86_400_000  # after its end, of an alert that a webhook never took
+GROUP_INTERVAL_MS = 60_000  # further changes of a group are batched this long, unless all of it has resolved
+UNSENT_KEPT_MS = 86_400_000  # a resolved alert that a webhook never accepted is retried for this long
 UNSENT_MS_MAX = 300_000  # until an alert that a receiver does not take stops the heartbeat
 SEPARATE_MESSAGES_MAX = 5  # more groups at once reach people as one message
 DIGEST_GROUPS_MAX = 1_000
@@ -32,14 +32,14 @@ _FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # which match a grou
 
 @dataclass(frozen=True)
 class Due:
-    """`again_ms`: until what is held back is due; None where nothing is."""
+    """Holds the messages to send now. `again_ms` is the time until a delayed one is due, or None."""
 
     messages: Sequence[Message]
     again_ms: int | None = None
 
 
 def wants(webhook: Webhook, alert: Alert) -> bool:
-    """An alert without a tenant is the cluster's own."""
+    """Returns whether the webhook subscribes to the alert. An alert without a tenant belongs to the cluster."""
     if webhook.confined and alert.meta.tenant != tenant_of(webhook):
         return False
     names = {ALERT, f"{ALERT}.{alert.meta.name}", f"{ALERT}.{severity_of(alert)}"}
@@ -47,7 +47,7 @@ def wants(webhook: Webhook, alert: Alert) -> bool:
 
 
 def is_news_for(store: Store, webhook: Webhook, alert: Alert) -> bool:
-    """Also one that another explains, if the webhook does not get that other one."""
+    """Returns whether to notify the webhook. An explained alert counts only if the webhook does not get its cause."""
     if alert.state != Alert.STATE_FIRING or alert.silenced_by or not wants(webhook, alert):
         return False
     cause = store.get(Alert, alert.explained_by) if alert.explained_by else None
@@ -55,7 +55,7 @@ def is_news_for(store: Store, webhook: Webhook, alert: Alert) -> bool:
 
 
 def plan_notices(draft: Draft) -> None:
-    """Creates those that are missing and deletes the needless ones, as many as fit in one transaction."""
+    """Creates missing notices and deletes needless ones, as many as fit in one transaction."""
     for notice, needed in _differences(draft.store, draft.now_unix_ms):
         (draft.create if needed else draft.delete)(notice)
         if draft.change_count >= OPERATIONS_MAX // 2 or draft.size_bytes >= PLAN_BYTES_MAX:
@@ -95,7 +95,7 @@ def _notice_id(webhook: Webhook, alert: Alert) -> str:
 
 
 def _present(store: Store, notice: Notice) -> Alert:
-    """The alert as it is now, in the group in which the webhook knows it and no less severe. One that is gone counts as
+    """Returns the current alert, with the notice's group and at least its severity. A deleted one counts as
     resolved."""
     stored = store.get(Alert, notice.alert.meta.id)
     alert = deepcopy(stored or notice.alert)
@@ -108,7 +108,7 @@ def _present(store: Store, notice: Notice) -> Alert:
 
 
 def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> Due:
-    """One message for each group that has changed. With `repeat`, also for those that have not."""
+    """Returns one message for each group that has changed, and with `repeat` also for the others."""
     groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
         if _is_needed(store, notice, now_unix_ms):
@@ -172,7 +172,10 @@ def plan_taken(draft: Draft, webhook: Webhook, message: Message) -> None:
 
 
 def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
-    """Empty while all is well. That of the cluster ignores the alerts of apps, which would hide the cluster's death."""
+    """Returns why the heartbeat is withheld, or "" while all is well.
+
+    A cluster-wide heartbeat ignores the alerts of apps, which would mask an outage of the cluster itself.
+    """
     for alert in _concerning(webhook, store.table(Alert)):
         if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
             return f"held back while the alert {name_of(alert)} fires"

@@ -8,8 +8,11 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class Answer:
-    """`problem`: empty where all was taken. `again`: another try may help. `partly`: some recipients took it.
-    `status`: the receiver's code. `said`: its own words, which may quote secrets."""
+    """Holds the result of one delivery attempt.
+
+    `problem` is empty on full success. `again` means that a retry may help, and `partly` that only some recipients
+    accepted the message. `status` is the receiver's code and `said` its response text, which may quote secrets.
+    """
 
     problem: str = ""
     again: bool = False
@@ -23,5 +26,5 @@ class Answer:
         return self.partly or not self.problem
 
     def wait_s(self, waits_s: Sequence[float], failures: int) -> float:
-        """Before the next try, after so many earlier `failures`. The last of `waits_s` is repeated."""
+        """Returns the seconds until the next try, after `failures` earlier ones. The last of `waits_s` repeats."""
         return max(self.retry_after_s, waits_s[min(failures, len(waits_s) - 1)])

@@ -1,4 +1,4 @@
-"""Takes one message to one webhook, by HTTP or mail, and stores how that went."""
+"""Delivers one message to one webhook, by HTTP or mail, and stores the outcome."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or tem
 
 
 async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> Answer:
-    """One try. The answer quotes no secret, and for a tenant nothing that a server in a private network said."""
+    """Makes one attempt. The answer quotes no secret and, for a tenant, no response from a private network."""
     if is_rehearsal(context.store):
         return Answer(HELD_BACK, again=True)
     try:

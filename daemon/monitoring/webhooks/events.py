@@ -34,7 +34,7 @@ AUDIT_GATHER_S = 1.0  # between requests that are not full, since each one costs
 
 
 def wants(webhook: Webhook, event: objects.Event) -> bool:
-    """Whether it gets this event. One for events always gets that of its own creation, which shows that it works."""
+    """Returns whether the webhook gets this event. An event webhook always gets its own creation, as a test."""
     if event.kind == ALERT or (webhook.events and all(map(names_alerts, webhook.events))):
         return False  # see alerts.py
     if event.subject_id == webhook.meta.id:
@@ -45,7 +45,7 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
         return False
     if webhook.only_app not in ("", event.app):
         return False
-    about_warning = event.warning or event.action == RECOVERED  # who hears of a problem hears of its end
+    about_warning = event.warning or event.action == RECOVERED  # warnings include their recoveries
     meant = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
     return bool(meant.intersection(webhook.events)) or (about_warning and WARNING in (webhook.events or (WARNING,)))
 
@@ -57,7 +57,7 @@ def wants_record(webhook: Webhook, record: AuditRecord) -> bool:
 
 
 class WebhookSender:
-    """Events that come while a request is under way go together in the next one."""
+    """Sends events to webhooks. Those that arrive during a request are batched into the next one."""
 
     def __init__(self, context: VoterContext, events: EventLog) -> None:
         self._context = context
@@ -65,7 +65,7 @@ class WebhookSender:
         self._waiting: dict[str, EventQueue] = {}  # by webhook id, while something is being sent to it
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Follows the event log until cancelled, and sends events while this host leads."""
         _, position = self._events.after(0)
         async with trio.open_nursery() as nursery:
             while True:
@@ -94,7 +94,7 @@ class WebhookSender:
             del self._waiting[webhook_id]
 
     async def _send(self, webhook: Webhook, events: Sequence[objects.Event]) -> None:
-        """Until they are taken, or no further try is worth it. Those of a rehearsal are dropped."""
+        """Sends the events until they are accepted or retrying is pointless. A rehearsal drops them."""
         for wait_s in (*RETRY_WAITS_S, 0.0):
             answer = await deliver(self._context, webhook, Message(events=events))
             await note(self._context, webhook, answer.problem)
@@ -105,7 +105,7 @@ class WebhookSender:
 
 
 class AuditSender:
-    """Each webhook stores how far it got, so the next leader goes on from there. No answer makes it skip a record."""
+    """Sends audit records and never skips one. Each webhook stores its position, where the next leader resumes."""
 
     def __init__(self, context: VoterContext, index: AuditIndex) -> None:
         self._context = context

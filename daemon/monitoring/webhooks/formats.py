@@ -1,4 +1,4 @@
-"""A message as each service takes it. What tasks and users wrote stays text. Pure."""
+"""Formats a message for each type of receiver, keeping text from tasks and users from becoming markup. Pure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _ALERT_FIELDS = (
 
 @dataclass(frozen=True)
 class Envelope:
-    """All that a format needs beside the message. `headers`: the user's."""
+    """Holds all that a format needs besides the message. `headers` are those that the user configured."""
 
     webhook: Webhook
     url: str
@@ -52,32 +52,32 @@ class Request:
 
 
 def request_for(message: Message, envelope: Envelope) -> Request:
-    """Raises TemplateError."""
+    """Builds the HTTP request for the webhook's type. Raises TemplateError."""
     return _TYPES[envelope.webhook.type](message, envelope)
 
 
 def mail_text(message: Message, cluster: str) -> tuple[str, str]:
-    """Subject and body."""
+    """Returns the subject and body of the e-mail."""
     return _no_encoded_words(message.title(cluster)), text_of(message, Style(100_000))
 
 
 def _no_encoded_words(text: str) -> str:
-    """Readers of headers decode `=?utf-8?q?=0A?=` to a line break."""
+    """Breaks up MIME encoded words, since mail clients decode `=?utf-8?q?=0A?=` in a header to a line break."""
     return text.replace("=?", "=\u200b?")
 
 
 def _no_mentions(text: str) -> str:
-    """A space of no width breaks up the mentions and links of Markdown, which have no escape that Slack reads too."""
+    """Breaks up Markdown mentions and links with a zero-width space, since no escape also works in Slack."""
     return _MARKUP.sub("\\g<0>\u200b", text)
 
 
 def _plain(text: str) -> str:
-    """One line without markup, for Slack and the services that copy it."""
+    """Returns the text as one line without markup, for Slack and compatible services."""
     return _no_mentions(html.escape(" ".join(text.splitlines()), quote=False))
 
 
 def _inert(text: str) -> str:
-    """For a service that is not known, where an HTML entity might be shown as it is."""
+    """Disables markup for an unknown service, without HTML entities, which it might show literally."""
     return _LINK_OR_TAG.sub("<\u200b", _no_mentions(text))
 
 
@@ -103,7 +103,7 @@ def _as_json(url: str, body: object) -> Request:
 
 
 def _json(message: Message, envelope: Envelope) -> Request:
-    """`text` is what chat services show. The time is in the body so that the signature covers it."""
+    """Builds the JSON request. Chat services show `text`. The time is in the body so that the signature covers it."""
     names = [each.name for each in objects.Event.DESCRIPTOR.fields]
     body: dict[str, Any] = {
         "text": "\n".join(map(_plain, message.lines())),
@@ -147,7 +147,7 @@ def _slack(message: Message, envelope: Envelope) -> Request:
 
 
 def _discord(message: Message, envelope: Envelope) -> Request:
-    """Without `wait`, Discord reports success for a message that it then drops."""
+    """Builds the Discord request. Without `wait`, Discord reports success for a message that it then drops."""
     url, text = urlsplit(envelope.url), _with_title(message, envelope, _DISCORD)
     query = url.query if "wait=" in url.query else f"{url.query}&wait=true".lstrip("&")
     body = {"content": text, "allowed_mentions": {"parse": []}, "flags": _DISCORD_NO_EMBEDS}
@@ -165,7 +165,7 @@ def _ntfy(message: Message, envelope: Envelope) -> Request:
 
 
 def _telegram(message: Message, envelope: Envelope) -> Request:
-    """Without `parse_mode`, nothing is markup."""
+    """Builds the Telegram request. It omits `parse_mode`, so nothing is treated as markup."""
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/sendMessage") + "/sendMessage"
     text = _with_title(message, envelope, _TELEGRAM)
@@ -177,7 +177,7 @@ def _telegram(message: Message, envelope: Envelope) -> Request:
 
 
 def _alertmanager(message: Message, envelope: Envelope) -> Request:
-    """Resolved ones come first: a problem that has come back has the same labels."""
+    """Builds the Alertmanager request. Resolved alerts come first, since a recurring problem has the same labels."""
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/api/v2/alerts") + "/api/v2/alerts"
     alerts = [_for_alertmanager(each, envelope, firing=False) for each in (*message.resolved, *message.superseded)]

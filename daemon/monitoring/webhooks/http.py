@@ -24,7 +24,7 @@ RETRY_AFTER_S_MAX = 3600.0
 
 @dataclass(frozen=True)
 class Options:
-    """`headers` have their names in lower case."""
+    """Holds the optional settings of a request. Names in `headers` are lower case."""
 
     headers: Mapping[str, str] = field(default_factory=dict)
     ca_pem: str = ""
@@ -63,7 +63,7 @@ async def post(
 
 
 def retry_after_s(header: str, body: str, now_unix_ms: int) -> float:
-    """From Retry-After in seconds or as a date, or from the JSON of Discord or Telegram; 0 where none says it."""
+    """Returns the delay from Retry-After (seconds or a date) or from Discord's or Telegram's JSON; 0 if none."""
     seconds = 0.0
     with contextlib.suppress(ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError):
         if not header:

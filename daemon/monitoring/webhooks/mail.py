@@ -1,4 +1,4 @@
-"""One e-mail through an SMTP server. Only a leader that sends mail imports this."""
+"""Sends one e-mail through an SMTP server. Only a leader that sends mail imports this."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Server:
 
 
 async def send(server: Server, mail: Mail, refused: Guard) -> Answer:
-    """One try."""
+    """Makes one attempt to send the mail."""
     host, port = urlsplit(server.url).hostname or "", port_of(server.url)
     try:
         with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
@@ -88,7 +88,7 @@ async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketTyp
 
 
 class _Session(smtplib.SMTP):
-    """On a connection that is open already, to an address that the guard has seen."""
+    """Speaks SMTP over an already open connection, whose address the guard has approved."""
 
     def __init__(self, connection: socket.socket, host: str, own_name: str) -> None:
         super().__init__(local_hostname=own_name)
@@ -119,7 +119,7 @@ def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, byte
 
 
 def _converse(connection: socket.socket, server: Server, mail: Mail) -> Answer:
-    """Blocking. Raises OSError."""
+    """Runs the SMTP session, blocking. Raises OSError."""
     parts, own_name = urlsplit(server.url), socket.gethostname()
     host = parts.hostname or ""
     if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
@@ -152,7 +152,10 @@ def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool =
 
 
 def _log_in(session: _Session, server: Server) -> str:
-    """Why it was not tried, or "". smtplib's own login takes only ASCII, and tries a wrong password several times."""
+    """Logs in and returns "", or returns why no login was attempted.
+
+    smtplib's own login accepts only ASCII, and tries a wrong password several times.
+    """
     offered, user = session.esmtp_features.get("auth", "").upper().replace("=", " ").split(), server.user.encode()
     if not isinstance(session.sock, ssl.SSLSocket):
         return "gets no password without TLS"

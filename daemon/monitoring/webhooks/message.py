@@ -1,4 +1,4 @@
-"""What a receiver is told at one time, and that as text within a size. Pure."""
+"""Defines one message to a receiver, and renders it as text within a size limit. Pure."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ _CONTROLS = re.compile(r"\x1b\[[0-9;]{0,32}m|[\x00-\x08\x0e-\x1f\x7f-\x9f\u202a-
 
 @dataclass(frozen=True)
 class Message:
-    """Alerts, events or records. `firing` includes those of the group that were sent before. `affected`: alerts that
-    the others explain. `superseded`: alerts as they were sent before they got worse."""
+    """Holds the alerts, events or audit records that are sent together.
+
+    `firing` includes the group's alerts that were sent before. `affected` has the alerts that the others explain,
+    and `superseded` the alerts as they were sent before their severity rose.
+    """
 
     firing: Sequence[Alert] = ()
     resolved: Sequence[Alert] = ()
@@ -53,12 +56,12 @@ class Message:
 
     @property
     def group(self) -> str:
-        """Empty unless there is exactly one."""
+        """Returns the alerts' group, or "" unless there is exactly one."""
         groups = set(map(group_of, self.alerts))
         return groups.pop() if len(groups) == 1 else ""
 
     def id(self, webhook_id: str) -> str:
-        """The same whichever leader sends it."""
+        """Returns an id that is the same whichever leader sends the message."""
         parts = sorted(f"{each.meta.id} {each.state} {each.severity}" for each in self.alerts)
         parts += [f"{each.revision} {each.subject_id} {each.action}" for each in self.events]
         return hashlib.sha256("\n".join([webhook_id, *parts]).encode()).hexdigest()[:32]
@@ -73,7 +76,7 @@ class Message:
         return one_line(words, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
 
     def lines(self) -> Iterator[str]:
-        """The most important first."""
+        """Yields the lines of the text, the most important first."""
         for alert in self.firing:
             yield f"{name_of(alert)} since {_time(alert.since_unix_ms)}: {alert.reason}".removesuffix(": ")
         for alert in self.resolved:
@@ -90,7 +93,7 @@ class Message:
 
 @dataclass(frozen=True)
 class Style:
-    """How one service takes text. `size` counts in the unit of `size_max`. `fence` goes before and after log lines."""
+    """Describes a service's text format. `size` measures in the unit of `size_max`; `fence` encloses log lines."""
 
     size_max: int
     size: Callable[[str], int] = len
@@ -100,7 +103,7 @@ class Style:
 
 
 def text_of(message: Message, style: Style, title: str = "") -> str:
-    """Whole lines, so that no escape or fence is cut. Log lines get the room that is left, the newest first."""
+    """Renders whole lines only, so that no escape or fence is cut. Log lines fill the rest, the newest first."""
     lines = [*filter(None, [title]), *message.lines()]
     kept: list[str] = []
     room = style.size_max - len(_LEFT_OUT) - 8

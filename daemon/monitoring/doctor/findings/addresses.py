@@ -1,4 +1,4 @@
-"""What is wrong with the addresses of the cluster. Pure."""
+"""Finds problems with the cluster's addresses. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CHECK = "cluster addresses"
 
 
 def address_failures(address: ClusterAddress) -> Iterator[Finding]:
-    """These are alerts too."""
+    """Yields the errors of one address, which also become alerts."""
     status, subject = address.status, address.ip or address.dns_name
     if status.hook_problem:
         yield error(

@@ -1,6 +1,6 @@
-"""What `doctor` says of data that are in no backup, or in one that may not restore. Pure.
+"""Finds data that has no backup, or only one that may not restore. Pure.
 
-These are notes: a cluster without backups is healthy, and scripts rely on the exit status.
+The findings are notes: a cluster without backups is healthy, and scripts rely on the exit status.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def coverage_findings(
 
 
 def recipe_for(image: str) -> str:
-    """Empty for an image that has none."""
+    """Returns the name of the image's backup recipe, or "" if it has none."""
     return RECIPES.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], "")
 
 
@@ -68,7 +68,7 @@ def _holds_data(volume: Volume) -> bool:
 def _without_schedule(
     volumes: Sequence[Volume], by_app: dict[App, list[Service]], targets: Sequence[BackupTarget]
 ) -> Iterator[Finding]:
-    """Copies on other hosts are no backup: they follow a mishap within a minute."""
+    """Yields notes on volumes without a scheduled backup. Copies do not count: damage reaches them within a minute."""
     target = targets[0].meta.name if len(targets) == 1 else "TARGET"
     first = "" if targets else "create a target (`fairway backup target create --help`), and "
     in_files: dict[App, dict[str, None]] = defaultdict(dict)
@@ -90,7 +90,7 @@ def _without_schedule(
 
 
 def _anonymous(service: Service, task: Task) -> Finding:
-    """Those that an image declares are known only to the task's host."""
+    """Returns the note on an anonymous volume. Only the task's host knows the paths that an image declares."""
     mounts = service.spec.container.mounts
     paths = [each.target for each in mounts if each.kind == Mount.KIND_VOLUME and not each.source]
     where = f"at {', '.join(paths)}" if paths else "that its image declares"

@@ -1,4 +1,4 @@
-"""What `doctor` says of backup targets. Pure."""
+"""Finds problems with backup targets. Pure."""
 
 from __future__ import annotations
 

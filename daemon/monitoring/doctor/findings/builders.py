@@ -1,4 +1,4 @@
-"""How findings are made."""
+"""Builds findings of each level."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proto.doctor_pb2 import (
     Finding,
 )
 
-WORDS_MAX = 3  # of a list in one finding
+WORDS_MAX = 3  # list items shown in one finding
 
 
 def error(check: str, message: str, advice: str) -> Finding:
@@ -27,11 +27,11 @@ def note(check: str, message: str, advice: str = "") -> Finding:
 
 
 def shown_note(check: str, message: str, advice: str) -> Finding:
-    """Printed without `--all`. Unlike a warning, it does not change the exit status."""
+    """Returns a note that is printed even without `--all`. Unlike a warning, it leaves the exit status alone."""
     return Finding(level=FINDING_LEVEL_INFO, check=check, message=message, advice=advice, always_shown=True)
 
 
 def several(words: Sequence[str]) -> str:
-    """The first few of a list, and how many more there are."""
+    """Joins the first few items of a list and says how many more there are."""
     more = len(words) - WORDS_MAX
     return "; ".join(words[:WORDS_MAX]) + (f"; and {more} more" if more > 0 else "")

@@ -1,4 +1,4 @@
-"""What is wrong with the certificates of routes, for `doctor` and for alerts. Pure."""
+"""Finds problems with the certificates of routes, for `doctor` and for alerts. Pure."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding 
 
 
 def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:
-    """Its finding, once the end is near: until then a failed renewal has many more tries."""
+    """Returns the certificate's finding once expiry is near; until then, a failed renewal has many retries left."""
     if certificate.own.problem:
         return _own_certificate_finding([certificate], now_unix_ms)
     near = certificate.not_after_unix_ms - now_unix_ms < CERTIFICATE_LEFT_MS_WARN

@@ -1,4 +1,4 @@
-"""What is wrong with the cluster, from its state and what its hosts say of themselves. Pure."""
+"""Finds problems in the cluster, from its state and the hosts' own examinations. Pure."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ CHECKS = (
 
 @dataclass(frozen=True)
 class Answer:
-    """A host's own words, and how far its clock is from that of who asked."""
+    """Holds a host's reply and the offset of its clock from the asking host's."""
 
     reply: ExamineReply
     clock_offset_ms: float = 0.0
@@ -90,7 +90,7 @@ class Answer:
 
 @dataclass(frozen=True)
 class ClusterFacts:
-    """`answers`: node id -> answer, or why there is none."""
+    """Holds the input of the cluster checks. `answers` maps a node id to its answer, or to why there is none."""
 
     nodes: Sequence[objects.Node]
     answers: Mapping[str, Answer | str]
@@ -107,12 +107,12 @@ class ClusterFacts:
     maintenances: Sequence[Maintenance] = ()
     backup_targets: Sequence[BackupTarget] = ()
     faults: Sequence[PlannerFault] = ()
-    rehearsal: bool = False  # what it holds back is no fault
+    rehearsal: bool = False  # what a rehearsal suppresses is not a fault
     lacks_state: bool = False  # the voter that was asked; its own finding says what to do
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
-    """All findings, those of hosts included, the worst first, each with `where`."""
+    """Returns all findings, including those of hosts, the worst first and each with `where` set."""
     names = {node.meta.id: node.meta.name for node in facts.nodes}
     found = [
         *([rehearsal_finding()] if facts.rehearsal else ()),
@@ -147,7 +147,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
 
 
 def in_order(findings: Iterable[Finding]) -> list[Finding]:
-    """The worst first, then by place."""
+    """Sorts findings by level, the worst first, and then by location."""
     return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
 
 
@@ -177,7 +177,7 @@ def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
     for volume in facts.volumes:
         for each in volume.problems:
             if each.kind == "full" and volume.full and volume.meta.id in told:
-                continue  # its host has just said so, with figures
+                continue  # its host has just reported this, with figures
             finding = volume_finding(volume, each)
             finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
             yield finding
@@ -307,7 +307,7 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
 
 
 def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
-    """Each host's clock beside the median of all: it takes a majority to say who is wrong."""
+    """Compares each host's clock with the median of all, since it takes a majority to say which is wrong."""
     answers = {node_id: each for node_id, each in facts.answers.items() if isinstance(each, Answer)}
     if len(answers) < 2:
         return
@@ -329,7 +329,7 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def _services(facts: ClusterFacts) -> list[Finding]:
-    """The worst first."""
+    """Returns the findings of all services, the worst first."""
     by_service: dict[str, list[objects.Task]] = {}
     for task in facts.tasks:
         by_service.setdefault(task.service_id, []).append(task)
@@ -338,7 +338,7 @@ def _services(facts: ClusterFacts) -> list[Finding]:
 
 
 def _misplaced(facts: ClusterFacts) -> list[Finding]:
-    """Tasks that may not be where they are and cannot move."""
+    """Returns warnings for tasks that are no longer allowed on their host and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
     services: dict[tuple[str, str, str], list[objects.Task]] = {}
     for task, why in misplaced(facts.tasks, nodes):
@@ -356,7 +356,7 @@ def _misplaced(facts: ClusterFacts) -> list[Finding]:
 
 
 def _published(facts: ClusterFacts) -> Iterator[Finding]:
-    """Ports that are published at an address that no host has, floating addresses that nobody holds."""
+    """Finds ports published at an address that no host has, and floating addresses that no host holds."""
     known = {address for node in facts.nodes for address in (*node.description.addresses, node.address)}
     told = all(node.description.addresses for node in facts.nodes if node.state == objects.NODE_STATE_READY)
     floating = {address for service in facts.services for address in service.spec.floating_addresses}
@@ -380,7 +380,7 @@ def _published(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def _encryption(facts: ClusterFacts) -> Iterator[Finding]:
-    """Hosts that cannot encrypt in a cluster that does."""
+    """Finds hosts that cannot encrypt in a cluster that uses encryption."""
     for node in facts.nodes:
         if node.network.encryption_problem:
             finding = error(
@@ -408,14 +408,14 @@ _PAGES = {
 
 
 def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
-    """What hosts reported to the cluster, of those that did not just say it themselves."""
+    """Yields the hosts' stored conditions, except stale ones and path failures that a host has just reported."""
     down = {node.meta.id for node in facts.nodes if node.state == objects.NODE_STATE_DOWN}
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         for condition in node.conditions:
             stale = node.meta.id in down or (condition.kind in PATH_KINDS and condition.node_id in down)
             if stale or (condition.kind in PATH_KINDS and isinstance(answer, Answer)):
-                continue  # a host that answers says itself which paths fail now
+                continue  # a host that answers reports its failing paths itself
             seconds = max(0, facts.now_unix_ms - condition.since_unix_ms) // 1000
             make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES) else warning
             finding = make(

@@ -1,4 +1,4 @@
-"""Tenants that come near their limit of disk space outside sized volumes, or have none. Pure."""
+"""Finds tenants that are near their limit of disk space outside sized volumes, or have no limit. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Findings about objects that a planner cannot handle. Pure."""
+"""Builds findings about objects that a planner cannot handle. Pure."""
 
 from __future__ import annotations
 

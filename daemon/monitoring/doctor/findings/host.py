@@ -1,4 +1,4 @@
-"""What is wrong with one host, from what was seen of it. Pure: thresholds and words, no looking."""
+"""Finds the problems of one host by applying thresholds to facts collected elsewhere. Pure."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ TABLE_USED_FRACTION_WARN, TABLE_USED_FRACTION_ERROR = 0.80, 0.95
 CERTIFICATE_LEFT_MS_WARN, CERTIFICATE_LEFT_MS_ERROR = 14 * 86_400_000, 2 * 86_400_000
 RECENT_DRIFT_S = 600.0
 LOOP_FAILING_S_MIN = 3.0  # a round may fail while another host takes over
-DRIFT_KEPT = 50  # the newest, of all (net/model.py)
+DRIFT_KEPT = 50  # only this many of the newest differences are recorded
 
-# Everything that a host looks at, in the order in which it is said.
+# All checks of a host, in the order in which they are reported.
 CHECKS = (
     "containerd",
     "kernel features",
@@ -53,7 +53,7 @@ CHECKS = (
     "leader",
 )
 
-# Of them, those that do not need a cluster.
+# The checks that do not need a cluster.
 MACHINE_CHECKS = (
     "containerd",
     "kernel features",
@@ -73,7 +73,7 @@ MACHINE_CHECKS = (
 
 @dataclass(frozen=True)
 class HostFacts:
-    """What was seen of a host; what could not be seen has its default, which is no finding."""
+    """Holds what was observed on a host. A field that could not be observed keeps its default, which is no problem."""
 
     containerd_error: str = ""
     missing_features: Sequence[str] = ()
@@ -93,17 +93,17 @@ class HostFacts:
     restic_missing: bool = False
     forwarding: bool = True
     address: str = ""
-    address_conflict: str = ""  # MAC of who else has this host's address
+    address_conflict: str = ""  # MAC of another machine with this host's address
     address_missing: bool = False  # no interface has it
     network_error: str = ""
-    drift: Sequence[tuple[float, str]] = ()  # (seconds ago, words), newest last
+    drift: Sequence[tuple[float, str]] = ()  # (seconds ago, message), newest last
     path_problems: Sequence[str] = ()
     names_answered: bool = True
     upstreams: Sequence[str] = ()
     upstreams_silent: Sequence[str] = ()
     other_filters: Sequence[str] = ()
     filters_in_the_way: Sequence[str] = ()  # chains that drop what the cluster sends
-    ports_taken: Sequence[str] = ()  # published ones that a program of the host has, with its name
+    ports_taken: Sequence[str] = ()  # published ports that a host program holds, with its name
     neighbours: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
     raft_disk_full: bool = False
@@ -113,12 +113,12 @@ class HostFacts:
     backup_problem: str = ""
     loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
     overload: Overload | None = None  # of the leader
-    side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same of this host
+    side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same for this host's own loops
     member: bool = True
 
 
 def host_findings(facts: HostFacts) -> list[Finding]:
-    """Without `where`, which who asked fills in."""
+    """Returns the host's findings without `where`, which the caller fills in."""
     return [
         *_runtime(facts),
         *_resources(facts),
@@ -131,7 +131,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
 
 
 def format_drift(words: Sequence[str]) -> list[str]:
-    """Each difference once, with how often: devices first, for what leads through them goes with them."""
+    """Lists each difference once with its count. Devices come first, since losing one also removes its routes."""
     counts = Counter(words)
     devices = {each for each in words if isinstance(each, Difference) and each.kind == DEVICE}
     ranked = sorted(counts, key=lambda each: (each not in devices, -counts[each]))
@@ -221,7 +221,7 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
 
 
 def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
-    """Of one with a file system of its own."""
+    """Yields findings for a volume whose own file system is low on space or inodes."""
     name = f"{volume.app}/{volume.name}".removeprefix("/")
     advice = advice_in(volume.tenant, f"delete files or snapshots, or enlarge it: `fairway volume grow {name} SIZE`")
     for free, whole, what in (

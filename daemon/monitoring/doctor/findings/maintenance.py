@@ -1,4 +1,4 @@
-"""What doctor says about a maintenance run. Pure."""
+"""Finds problems with a maintenance run. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ BLOCKED_MS_MAX = 900_000
 
 
 def stuck_maintenance(run: Maintenance, now_unix_ms: int) -> Finding | None:
-    """Not one that an operator has paused."""
+    """Returns a warning if the run has stopped or is blocked, unless an operator paused it."""
     name = run.meta.name
     advice = f"see `fairway maintenance show {name}`; then resume, skip the host, or abort"
     if run.state == Maintenance.STATE_PAUSED and not run.paused_by_operator:

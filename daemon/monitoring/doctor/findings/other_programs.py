@@ -1,4 +1,4 @@
-"""What is wrong between Fairway and the rest of a host. Pure."""
+"""Finds conflicts between Fairway and other software on a host. Pure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _without_our_table(path: str) -> str:
 
 
 def neighbour_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
-    """`firewalls`: chains of others that drop what the cluster sends."""
+    """Yields the conflicts. `firewalls` lists other programs' chains that drop the cluster's traffic."""
     yield from _programs(seen, member=member)
     if seen.ports_taken:
         yield error(

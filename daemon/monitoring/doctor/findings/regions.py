@@ -1,4 +1,4 @@
-"""What doctor says about other regions. Pure."""
+"""Finds problems with other regions. Pure."""
 
 from __future__ import annotations
 

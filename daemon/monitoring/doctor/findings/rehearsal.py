@@ -1,4 +1,4 @@
-"""What `doctor` says of a rehearsal. Pure."""
+"""Builds the note that the cluster is a rehearsal. Pure."""
 
 from __future__ import annotations
 

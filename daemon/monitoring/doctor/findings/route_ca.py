@@ -1,4 +1,4 @@
-"""What doctor says about the CA for routes. Pure."""
+"""Finds problems with the CA for routes. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is wrong with one service, for `doctor` and for alerts. Pure."""
+"""Finds the problems of one service, for `doctor` and for alerts. Pure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway s
 
 @dataclass(frozen=True)
 class Trouble:
-    """`task`: the one to look at."""
+    """Describes one problem of a service. `task` is the task to investigate."""
 
     message: str
     advice: str
@@ -32,7 +32,7 @@ class Trouble:
 
 
 class ServiceHealth:
-    """Of a service with all its stored tasks."""
+    """Evaluates a service from all its stored tasks."""
 
     def __init__(self, service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> None:
         self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
@@ -47,7 +47,7 @@ class ServiceHealth:
 
     @cached_property
     def crashes(self) -> list[objects.Task]:
-        """Recent ones, oldest first; not those of versions that have been replaced, or of slots that were given up."""
+        """Returns recently crashed tasks, oldest first, except those of replaced versions or removed slots."""
         kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
         recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + RECENT_MS)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
@@ -83,7 +83,7 @@ class ServiceHealth:
         counts: dict[int, int] = {}
         for task in self.crashes:
             counts[task.slot] = counts.get(task.slot, 0) + 1
-        for task in filter(alive, self.unready):  # its waits may have grown so long that few crashes are recent
+        for task in filter(alive, self.unready):  # its backoff may be so long that few crashes are recent
             if task.slot in counts:
                 counts[task.slot] = max(counts[task.slot], task.attempt)
         looping = [task for task in self.crashes if counts[task.slot] >= CRASHES_MIN]
@@ -102,7 +102,7 @@ class ServiceHealth:
         return self._trouble(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
 
     def disk_stop(self, replaced_ms_max: int = 0) -> Trouble | None:
-        """Of tasks that were stopped for what they wrote and wait for an operator, or were replaced only lately."""
+        """Reports tasks that were stopped for their disk use and await an operator, or were only just replaced."""
         stopped = [
             task
             for task in filter(is_disk_stopped, self.tasks)
@@ -127,7 +127,7 @@ class ServiceHealth:
         )
 
     def stuck_rollout(self) -> Trouble | None:
-        """Not one that waits for an operator, or for a time that its file gives."""
+        """Reports a failed or stalled rollout, but not one that waits for an operator or a configured delay."""
         service, rollout = self.service, self.service.rollout
         if rollout.generation != service.generation or service.removing:
             return None
@@ -154,12 +154,12 @@ class ServiceHealth:
 
 
 def start_period_ms(spec: objects.ServiceSpec) -> int:
-    """What its file allows a task for starting."""
+    """Returns the time that the service's health check allows a task for starting."""
     return spec.container.healthcheck.start_period_ms
 
 
 def _crashed(task: objects.Task) -> bool:
-    """It ended by itself, and not well. A worker that exits with 0 after some work has not crashed."""
+    """Returns whether the task ended badly by itself. A worker that exits with 0 after some work has not crashed."""
     status = task.status
     if not ended(task) or status.state == objects.TASK_STATE_LOST or task.interrupted:
         return False
@@ -171,7 +171,7 @@ def _crashed(task: objects.Task) -> bool:
 
 
 def _end_unix_ms(task: objects.Task) -> int:
-    """Its host's clock may be ahead of the leader's, which wrote it."""
+    """Returns when the task ended, capped at the leader's write time because its host's clock may be ahead."""
     return min(task.status.finished_unix_ms or task.meta.updated_unix_ms, task.meta.updated_unix_ms)
 
 

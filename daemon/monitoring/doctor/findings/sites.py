@@ -1,4 +1,4 @@
-"""The paths between the sites of a stretched cluster, in words, and what is wrong with them. Pure."""
+"""Describes the paths between the sites of a stretched cluster, and finds their problems. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CHECK = "sites"
 
 @dataclass(frozen=True)
 class SiteFacts:
-    """Of one host."""
+    """Holds what one host knows about its paths to other sites."""
 
     own: objects.Node
     nodes: Collection[objects.Node]
@@ -29,7 +29,7 @@ class SiteFacts:
 
 
 def format_path(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
-    """How `here` reaches `there`."""
+    """Describes how `here` reaches `there`."""
     match path_between(here, there, True):
         case Path.DIRECT:
             return f"directly at {there.address}, in the same zone"
@@ -42,7 +42,7 @@ def format_path(here: objects.Node, there: objects.Node, relay: objects.Node | N
 
 
 def path_advice(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
-    """Where the tunnel between two hosts of different zones carries nothing."""
+    """Returns advice for a tunnel that carries no traffic between two hosts in different zones."""
     dialled = [node for node in (there, here) if node.public_address] or [node for node in (relay,) if node is not None]
     if not dialled:
         return "give a host a public address: `fairway node public-address`"
@@ -73,7 +73,7 @@ def _voters_first(node: objects.Node) -> tuple[bool, str]:
 
 
 def _format_kind(facts: SiteFacts, nodes: list[objects.Node]) -> str:
-    """Of hosts that are reached in the same way."""
+    """Describes the path to hosts that are all reached in the same way."""
     how = format_path(facts.own, nodes[0], facts.relay)
     if len(nodes) > 1 and nodes[0].public_address:
         how = "through WireGuard to their public addresses"
@@ -83,7 +83,7 @@ def _format_kind(facts: SiteFacts, nodes: list[objects.Node]) -> str:
 
 
 def configured_findings(configured: str, own: objects.Node | None) -> Iterator[Finding]:
-    """`configured`: `public_address` of fairwayd.toml, which counts only when the host enters its cluster."""
+    """Warns if `public_address` in fairwayd.toml, which applies only on joining, differs from the cluster's."""
     if own is None or configured in ("", AUTOMATIC):
         return
     if read_public_place(configured) != (own.public_address, own.public_port):
@@ -95,7 +95,7 @@ def configured_findings(configured: str, own: objects.Node | None) -> Iterator[F
 
 
 def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
-    """Of a stretched cluster."""
+    """Reports a stretched cluster that has no relay between its sites, or no spare one."""
     up = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
     if len(up) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
         return []

@@ -1,4 +1,4 @@
-"""Data on hosts that belong to no volume, or were set aside. Those that a volume can adopt are its problem. Pure."""
+"""Finds host data that belongs to no volume or was set aside. Adoptable data is reported on its volume. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether the voters are placed so that consensus survives a zone, and is fast. Pure."""
+"""Checks that voters are placed so that consensus is fast and survives the loss of a zone. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROUND_TRIP_MS_MAX = 100
 
 
 def zone_findings(nodes: Sequence[objects.Node], round_trips_ms: Mapping[str, Mapping[str, int]]) -> Iterator[Finding]:
-    """`round_trips_ms`: by the ids of the voter that measured, and of the other one."""
+    """Yields the warnings. `round_trips_ms` is keyed by the measuring voter's id, then by the other voter's."""
     voters = {node.meta.id: node for node in nodes if node.voter}
     zones = {node.meta.labels.get(ZONE_LABEL) for node in nodes} - {None}
     for zone, votes in Counter(node.meta.labels.get(ZONE_LABEL) for node in voters.values()).items():

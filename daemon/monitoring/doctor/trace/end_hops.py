@@ -1,4 +1,4 @@
-"""The hops at the ends of a packet's way, each judged from what a host saw: ok, or why not and what to do. Pure."""
+"""Checks the hops at both ends of a path against the hosts' observations, with advice for failures. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
 
 def source(walk: Walk, where: str, end: Source, here: PathObservation) -> None:
-    """The end that the packet leaves from."""
+    """Checks the task or host that the packet leaves from."""
     if end.task is None:
         walk.ok("source", where, f"the host itself, with {end.address}")
     else:
@@ -24,7 +24,7 @@ def source(walk: Walk, where: str, end: Source, here: PathObservation) -> None:
 
 
 def interface(walk: Walk, where: str, task: objects.Task, there: PathObservation) -> None:
-    """The interface of the task at the other end."""
+    """Checks the interface of the destination task."""
     _end(walk, "interface", where, task, there.task)
 
 
@@ -60,7 +60,7 @@ def _end(walk: Walk, hop: str, where: str, task: objects.Task, end: TaskEnd) -> 
 
 
 def name(walk: Walk, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
-    """What the name server of the source's host answers, beside what the state says."""
+    """Compares the answer of the source host's name server with the cluster state."""
     answer, asked = here.name, target.name
     found = ", ".join(answer.addresses)
     if not answer.code:
@@ -113,7 +113,7 @@ def _no_address(walk: Walk, where: str, target: Target, code: str, policy: Verdi
 
 
 def balancer(walk: Walk, where: str, target: Target, here: PathObservation) -> None:
-    """From a service's address to the tasks behind it."""
+    """Checks load balancing from a service's address to its tasks."""
     if not target.backends:
         walk.fail("balancer", where, f"no task of {target.label} is ready: {_unready(target)}", _unready_advice(target))
         return
@@ -151,7 +151,7 @@ def _unready_advice(target: Target) -> str:
 
 
 def policy(walk: Walk, where: str, verdict: Verdict) -> None:
-    """Whether the packets may pass at all."""
+    """Records whether policy allows the packets."""
     if verdict.allowed:
         walk.ok("policy", where, verdict.words)
     else:
@@ -159,7 +159,7 @@ def policy(walk: Walk, where: str, verdict: Verdict) -> None:
 
 
 def process(walk: Walk, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:
-    """Whether something in the task listens where the packet goes."""
+    """Checks that a process in the task listens on the target address and port."""
     if not target.port:
         walk.skip("process", where, "no port is known: write TARGET:PORT")
         return
@@ -189,7 +189,7 @@ def process(walk: Walk, where: str, target: Target, task: objects.Task, there: P
 
 
 def connection(walk: Walk, where: str, target: Target, here: PathObservation, filters_there: Collection[str]) -> None:
-    """What a real connection attempt says, which sees everything that was not looked at."""
+    """Records the results of real connection attempts, which catch what the other hops do not check."""
     for result in here.connects:
         place = place_text(result.address, result.port)
         if result.connected:

@@ -1,4 +1,4 @@
-"""What the two words of `fairway net trace A B` mean: tasks, services, hosts, names and addresses. Pure."""
+"""Resolves the arguments of `fairway net trace A B` to tasks, services, hosts, names and addresses. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from proto.rules.paths import Path, path_between
 from raft.store import Store
 from raft.view import whole
 
-BACKENDS_MAX = 4  # looked at; the rest behave alike
+BACKENDS_MAX = 4  # are traced; the rest behave alike
 SERVICE, TASK, HOST, OUTSIDE, NOBODY, NAME = "service", "task", "host", "outside", "nobody", "name"
 
 
@@ -35,13 +35,13 @@ class Source:
 
     @property
     def address(self) -> str:
-        """That its packets to tasks come from."""
+        """Returns the source address of its packets to tasks."""
         return self.task.address if self.task is not None else self.node.network.tunnel_address
 
 
 @dataclass(frozen=True)
 class Target:
-    """`kind` NAME: only the name server can say what it is; `addresses` are then empty."""
+    """Describes a trace's destination. If `kind` is NAME, only DNS can resolve it and `addresses` is empty."""
 
     kind: str
     label: str
@@ -55,10 +55,10 @@ class Target:
     unready: tuple[objects.Task, ...] = ()
     networks: tuple[str, ...] = ()  # ids
     similar: tuple[str, ...] = ()  # names that were perhaps meant
-    ipv6_prefix: str = ""  # of the cluster, where the way is one of IPv6
+    ipv6_prefix: str = ""  # the cluster's prefix, if the path uses IPv6
 
     def over(self, address: str) -> str:
-        """An IPv4 address of ours, or the IPv6 one that goes with it, as the way is."""
+        """Returns a cluster IPv4 address unchanged, or its IPv6 counterpart if the path uses IPv6."""
         return ipv6_of(self.ipv6_prefix, address) if self.ipv6_prefix and ":" not in address else address
 
 
@@ -67,7 +67,7 @@ def label_of(task: objects.Task) -> str:
 
 
 def find_source(store: Store, text: str) -> Source:
-    """A task, the first ready task of a service, or a host. Raises Refused."""
+    """Resolves `text` to a task, the first ready task of a service, or a host. Raises Refused."""
     try:
         tasks = [task for task in lookup.find_tasks(store, text) if task.node_id]
     except Refused:
@@ -89,7 +89,7 @@ def find_source(store: Store, text: str) -> Source:
 
 
 def find_target(store: Store, text: str, source: Source, port: int, protocol: str) -> Target:
-    """`text` as the source would say it, or as this command line names things."""
+    """Resolves `text`, which is an address or name as either the source or the CLI would write it."""
     try:
         return _by_address(store, str(parse_address(text)), port, protocol, source.node)
     except ValueError:
@@ -111,7 +111,7 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
 
 
 def resolved(store: Store, source: Source, target: Target, addresses: Sequence[str]) -> Target:
-    """A target of which only the name was known, once a name server has answered."""
+    """Completes a target known only by name with the addresses that a name server returned."""
     if not addresses:
         return target
     found = _by_address(store, addresses[0], target.port, target.protocol, source.node)
@@ -119,7 +119,7 @@ def resolved(store: Store, source: Source, target: Target, addresses: Sequence[s
 
 
 def _is_near(store: Store, here: objects.Node, there: objects.Node) -> bool:
-    """Whether the private address of `there` means that host on `here`."""
+    """Returns whether `here` reaches `there` directly at its private address."""
     return path_between(here, there, is_any_stretched(store)) is Path.DIRECT
 
 
@@ -195,7 +195,7 @@ def _task(store: Store, task: objects.Task, text: str, port: int, protocol: str)
 
 
 def _services(store: Store, text: str, source: Source) -> list[objects.Service]:
-    """By APP/NAME, NAME in the source's own app, NAME.APP, NAME.APP.TENANT, or NAME where only one app has it."""
+    """Finds services by APP/NAME, NAME in the source's app, NAME.APP, NAME.APP.TENANT, or NAME in any app."""
     app, slash, name = text.rpartition("/")
     table = list(store.table(objects.Service))
     if slash:
@@ -222,11 +222,11 @@ def _tasks(store: Store, text: str, source: Source) -> list[objects.Task]:
 
 
 def _name_of(service: objects.Service, text: str, source: Source) -> str:
-    """How the source asks for a service."""
+    """Returns the DNS name by which the source looks up a service."""
     if source.task is None or "/" in text or text == service.meta.id:
         same = source.task is None or source.task.meta.tenant == service.meta.tenant
         return f"{service.meta.name}.{service.app}" + ("" if same else f".{service.meta.tenant}")
-    return text  # as it was typed: that an app does not know another's names is worth showing
+    return text  # as typed, so the trace shows when an app cannot resolve another app's names
 
 
 def _node(store: Store, text: str) -> objects.Node | None:

@@ -1,7 +1,7 @@
-"""Whether a path may be used, as the state says it: the same answer that nftables gives, with the reason. Pure.
+"""Decides from the cluster state whether a path is allowed, as nftables would, and gives the reason. Pure.
 
-The verdict of policies (net/firewall/policy.py) counts; where it is about networks alone, they are named here, for
-that is what people have to change.
+The verdict of the network policies decides. If it depends on networks alone, the reason names those networks, since
+they are what the user has to change.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raft.store import Store
 
 @dataclass(frozen=True)
 class Verdict:
-    """Whether packets may pass, by which rule, and what would change it."""
+    """Says whether packets may pass, by which rule, and what would change that."""
 
     allowed: bool
     words: str
@@ -27,7 +27,7 @@ class Verdict:
 
 
 def decide(store: Store, source: Source, target: Target) -> Verdict:
-    """Of a path that `net trace` walks."""
+    """Returns the verdict for a path that `net trace` follows."""
     networks = networks_of(store)
     if target.kind == OUTSIDE:
         by_networks = to_outside(source.task, networks)
@@ -35,7 +35,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
         by_networks = between(source.task, target.networks, target.label, networks)
     else:
         return Verdict(True, "hosts answer their tasks")
-    if source.task is None or not target.port:  # without a port rules cannot be told from each other
+    if source.task is None or not target.port:  # without a port, the rule that applies is unknown
         return by_networks
     judged = evaluate(
         store,
@@ -70,7 +70,7 @@ def _party(store: Store, target: Target) -> Party:
 def between(
     source: objects.Task | None, target_networks: Collection[str], target: str, networks: Mapping[str, objects.Network]
 ) -> Verdict:
-    """From a task (None: a host) to what is in `target_networks` (ids)."""
+    """Decides by networks alone whether a task (None for a host) reaches the ids in `target_networks`."""
     if source is None:
         return Verdict(True, "hosts reach every task")
     common = sorted(set(source.networks) & set(target_networks))
@@ -87,7 +87,7 @@ def between(
 
 
 def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Network]) -> Verdict:
-    """From a task (None: a host) to an address outside of the cluster."""
+    """Decides by networks alone whether a task (None for a host) reaches addresses outside the cluster."""
     if source is None:
         return Verdict(True, "hosts reach what their own network reaches")
     known = [networks[each] for each in source.networks if each in networks]

@@ -1,4 +1,4 @@
-"""What a trace may probe and tell, for a caller who does not see everything. Pure."""
+"""Restricts what a trace may probe and reveal for a caller without cluster-wide access. Pure."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _NEEDS_CLUSTER = "needs a grant for the whole cluster; `fairway net policy test`
 
 
 def check_source(source: Source, sees_hosts: bool) -> None:
-    """Hosts reach every task. Raises Refused."""
+    """Raises Refused if a restricted caller traces from a host, since hosts reach every task."""
     if source.task is None and not sees_hosts:
         raise Refused(f"a trace from a host {_NEEDS_CLUSTER}", Kind.DENIED)
 
 
 def checked_target(store: Store, source: Source, target: Target, sees_hosts: bool) -> Target:
-    """Raises Refused, before anything is sent to it."""
+    """Returns the target to trace. Raises Refused, before any packet is sent, if the caller may not probe it."""
     if target.kind in (HOST, OUTSIDE) and not sees_hosts:
         raise Refused(f"a trace to a host or an external address {_NEEDS_CLUSTER}", Kind.DENIED)
     if target.kind == NOBODY:
@@ -36,7 +36,7 @@ def checked_target(store: Store, source: Source, target: Target, sees_hosts: boo
 
 
 def without_details(seen: PathObservation | str) -> PathObservation | str:
-    """A host's rules, and what was repaired of them, name the networks, policies and addresses of all tenants."""
+    """Redacts a host's rules and repairs, which name the networks, policies and addresses of all tenants."""
     if isinstance(seen, str):
         return seen
     public = deepcopy(seen)

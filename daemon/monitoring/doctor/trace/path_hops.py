@@ -1,4 +1,4 @@
-"""The hops between two hosts: rules, routes, tunnel, underlay, overlay, the way back. Pure."""
+"""Checks the hops between two hosts: rules, routes, tunnel, underlay, overlay and return path. Pure."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
 
-# Hosts of release 0.1 do not fill `broken_rules`: among their differences, these beginnings tell.
+# Hosts of release 0.1 do not fill `broken_rules`; their differences with these prefixes stand in for it.
 _OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
 
 
 def kernel(walk: Walk, where: str, seen: PathObservation) -> None:
-    """What of a host's kernel is not as it should be, beyond the hops that look at single parts."""
+    """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
     broken = seen.broken_rules or [each for each in seen.differences if each.startswith(_OLD_BROKEN)]
     if broken:
         walk.fail("rules", where, f"the kernel's packet rules are not as they should be: {several(broken)}", REPAIRED)
@@ -36,7 +36,7 @@ def kernel(walk: Walk, where: str, seen: PathObservation) -> None:
 
 
 def way_out(walk: Walk, where: str, target: Target, here: PathObservation) -> None:
-    """To an address outside of the cluster."""
+    """Checks the route to an address outside the cluster."""
     if not here.forwarding:
         _no_forwarding(walk, where)
     for found in here.routes:
@@ -60,7 +60,7 @@ def route(
     here: PathObservation,
     there: PathObservation | str,
 ) -> None:
-    """The host's own decision for packets to one task."""
+    """Checks how the source host routes packets to one task."""
     if end.task is not None and not here.forwarding:
         _no_forwarding(walk, where)
     address, gateway = target.over(task.address), target.over(node.network.tunnel_address)
@@ -98,7 +98,7 @@ def _no_forwarding(walk: Walk, where: str) -> None:
 
 
 def tunnel(walk: Walk, where: str, node: objects.Node, here: PathObservation) -> None:
-    """The VXLAN device and its entries for the other host."""
+    """Checks the VXLAN device and its entries for the other host."""
     device = here.tunnel.device
     if not here.tunnel.there or not here.tunnel.up:
         walk.fail(
@@ -131,7 +131,7 @@ def _entries(found: PeerObservation, node: objects.Node) -> str:
 
 
 def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) -> None:
-    """Whether the other host's fairwayd answers a small UDP packet on the underlay."""
+    """Checks that the other host's fairwayd answers a small UDP packet on the underlay."""
     found = _peer_of(here, node.meta.id)
     if found is None:
         walk.skip("underlay", where, f"{node.meta.name} was not probed")
@@ -153,7 +153,7 @@ def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) 
 
 
 def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation) -> None:
-    """As `underlay`, of a host in another site."""
+    """Does the check of `underlay` for a host in another site."""
     found, where = _peer_of(here, node.meta.id), own.meta.name
     who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", format_path(own, node, relay)
     if found is None:
@@ -169,7 +169,7 @@ def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node
 def overlay(
     walk: Walk, where: str, node: objects.Node, here: PathObservation, there: PathObservation | str, tunnel_ports: str
 ) -> None:
-    """Whether VXLAN packets get through (`tunnel_ports`: UDP, in words), small ones and as large ones as tasks send."""
+    """Checks that small and full-size VXLAN packets get through. `tunnel_ports` names the UDP ports, for advice."""
     found = _peer_of(here, node.meta.id)
     if found is None:
         walk.skip("overlay", where, f"{node.meta.name} was not probed")
@@ -203,7 +203,7 @@ def overlay(
 
 
 def peer(walk: Walk, node: objects.Node, there: PathObservation | str, back: objects.Node) -> None:
-    """The other host, and its way back."""
+    """Checks the other host and its return path."""
     where = node.meta.name
     if isinstance(there, str):
         walk.fail("peer", where, f"the host {there}", "look at `fairway doctor`")

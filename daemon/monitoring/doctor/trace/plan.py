@@ -1,4 +1,4 @@
-"""Walks a packet's way over what the hosts saw of it, and names the first hop that fails. Pure."""
+"""Follows a packet's path through the hosts' observations, and names the first hop that fails. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from proto.rules.paths import Path, path_between
 
 @dataclass(frozen=True)
 class Evidence:
-    """What is known of a path. Of a host that did not answer: why, in words."""
+    """Holds what is known about a path. For a host that did not answer, the reason replaces the observation."""
 
     source: Source
     target: Target
@@ -26,13 +26,13 @@ class Evidence:
     here: PathObservation | str  # of the source's host
     there: Mapping[str, PathObservation | str]  # at the other end, by id of the task there, or of the host
     nodes: Mapping[str, objects.Node]
-    tunnel_ports: str  # UDP, on the underlay, in words
-    partial: bool = False  # the source's host is told only the endpoints that it needs
+    tunnel_ports: str  # the underlay's UDP ports, formatted for messages
+    partial: bool = False  # the source's host receives only the endpoints that it needs
     sites: objects.Sites | None = None  # of a stretched cluster
 
 
 def trace(evidence: Evidence) -> TracePathReply:
-    """Every hop, whether the target is reached, and the verdict in one sentence."""
+    """Returns every hop, whether the target is reached, and a one-sentence verdict."""
     walk = Walk()
     _walk(evidence, walk)
     reply = TracePathReply(hops=walk.hops)

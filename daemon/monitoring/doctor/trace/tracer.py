@@ -1,4 +1,4 @@
-"""Traces a path: finds out what its ends are, asks the hosts concerned what they see, and judges (plan.py)."""
+"""Traces a path: resolves its ends, collects observations from the hosts involved, and evaluates them (plan.py)."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ CONNECTS_MAX = 4
 
 
 class Tracing:
-    """On any voter, with or without a majority: by the state as this voter has it."""
+    """Runs traces on any voter, with or without a majority, using that voter's copy of the state."""
 
     def __init__(self, context: VoterContext, own: DoctorAgent, sees_hosts: bool) -> None:
-        """`sees_hosts`: see `Access`."""
+        """`sees_hosts` says whether the caller may see hosts; see `Access`."""
         self._sees_hosts = sees_hosts
         self._context = context
         self._own = own
 
     async def trace(self, request: doctor.TracePathRequest) -> doctor.TracePathReply:
-        """Raises Refused where the source or the protocol makes no sense."""
+        """Traces the requested path. Raises Refused if the request is invalid or not permitted."""
         protocol = request.protocol or "tcp"
         if protocol not in ("tcp", "udp"):
             raise Refused(f"a path of protocol {protocol!r} cannot be traced: choose tcp or udp")
@@ -88,7 +88,7 @@ class Tracing:
         there[question.task_id or node.meta.id] = await self._observe(node, question)
 
     def _question(self, source: Source, target: Target) -> doctor.ObservePathRequest:
-        """What the source's host is to look at."""
+        """Builds the observation request for the source's host."""
         question = doctor.ObservePathRequest(
             task_id=source.task.meta.id if source.task is not None else "",
             name=target.name,
@@ -103,7 +103,7 @@ class Tracing:
         if target.kind == SERVICE and target.service is not None and target.service.vip:
             question.vips.append(target.service.vip)
         if target.port:
-            # The service's address first, then its tasks one by one: their difference tells much.
+            # Try the service's address, then each task: differing results locate the fault.
             places = [*target.addresses, *(target.over(task.address) for task in target.backends)]
             for address in list(dict.fromkeys(places))[:CONNECTS_MAX]:
                 question.connects.add(address=address, port=target.port)
@@ -112,7 +112,7 @@ class Tracing:
     def _questions_there(
         self, store: Store, source: Source, target: Target
     ) -> list[tuple[objects.Node, doctor.ObservePathRequest]]:
-        """What the hosts at the other end are to look at."""
+        """Builds the observation requests for the destination hosts."""
         back = [source.node.meta.id]
         if target.kind == HOST and target.node is not None and target.node.meta.id != source.node.meta.id:
             address = target.over(source.node.network.tunnel_address)
@@ -148,7 +148,7 @@ class Tracing:
 
 
 def _tunnel_ports(cluster: objects.Cluster) -> str:
-    """The UDP ports that the overlay's packets use between hosts, in words."""
+    """Formats the UDP ports that the overlay uses between hosts."""
     state = cluster.encryption
     epochs = [epoch for epoch in state.receiving if epoch]
     default = Encryption()

@@ -1,4 +1,4 @@
-"""The list of hops that a trace makes, and words that several of them need. Pure."""
+"""Collects the hops of a trace, and formats text that several hops share. Pure."""
 
 from __future__ import annotations
 
