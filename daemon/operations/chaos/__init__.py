@@ -1,1 +1,1 @@
-"""Chaos experiments: timed faults for the tasks of one service."""
+"""Runs chaos experiments, which inject timed faults into the tasks of one service."""

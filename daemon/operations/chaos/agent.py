@@ -1,4 +1,4 @@
-"""Brings a fault about on a task of this host."""
+"""Injects a fault into a task of this host."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class ChaosAgent:
         self._beginning = trio.Lock()  # or two faults would count on the same free space
 
     async def hold(self, request: HoldFaultRequest, send: Send) -> None:
-        """Until the fault's deadline, the end of the task, or cancellation. Raises Refused."""
+        """Keeps the fault active until its deadline, the end of the task, or cancellation. Raises Refused."""
         fault = request.fault
         check_fault(fault)
         async with contextlib.AsyncExitStack() as stack:
@@ -59,7 +59,7 @@ class ChaosAgent:
         raise Refused("a kill is no fault that lasts")
 
     def _filler(self, process_id: int, fault: TaskFault, isolated: bool) -> tuple[int, int]:
-        """The descriptor of an empty file without a name in the task's folder, and how large it is to become."""
+        """Returns the descriptor of an empty unlinked file in the task's folder, and its target size in bytes."""
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
             stack.callback(os.close, folder := open_in_root(root, fault.path, os.O_RDONLY | os.O_DIRECTORY))
@@ -80,6 +80,6 @@ class ChaosAgent:
 
 
 def _tmpfs_devices(process_id: int) -> set[int]:
-    """Of the mounts that a process sees (proc_pid_mountinfo(5))."""
+    """Returns the device numbers of the tmpfs mounts that a process sees (proc_pid_mountinfo(5))."""
     lines = Path(f"/proc/{process_id}/mountinfo").read_bytes().split(b"\n")
     return {os.makedev(*map(int, line.split()[2].split(b":"))) for line in lines if b" - tmpfs " in line}

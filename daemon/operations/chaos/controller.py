@@ -1,4 +1,4 @@
-"""An experiment on the leader: has hosts hold its faults, watches the service, and reports."""
+"""Runs an experiment on the leader: asks hosts to inject its faults, watches the service, and reports."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _CALL_FAILURES = {
 
 
 class ControlChaos:
-    """Runs on the leader."""
+    """Handles chaos requests on the leader."""
 
     async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
         store, busy = await call.current_store(), call.under_experiment
@@ -63,7 +63,7 @@ class _Experiment:
         self._report = ChaosReport(service=name, fault=request.fault, ready_before=ready, ready_min=ready, ready=ready)
 
     async def run(self, tasks: Sequence[objects.Task]) -> ChaosReport:
-        """The last report. Raises Refused where the fault began on no task."""
+        """Runs the experiment and returns the final report. Raises Refused if the fault began on no task."""
         report = self._report
         self._holding = {task.meta.id for task in tasks}
         async with trio.open_nursery() as nursery:

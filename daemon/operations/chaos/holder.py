@@ -1,7 +1,7 @@
-"""The process whose life is that of a fault, so that nobody has to undo one.
+"""Ties a fault to the lifetime of a helper process, so that no fault ever has to be undone.
 
-It holds the descriptor of a firewall table or of a file without a name, or has busy children. It ends when its input
-does, as when the daemon dies. timeout(1) kills it at the deadline, as when the daemon hangs.
+The process holds the descriptor of a firewall table or an unlinked file, or has busy children. It exits when its
+input closes, as when the daemon dies. timeout(1) kills it at the deadline, in case the daemon hangs.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ class Holding:
     descriptor: int | None = None  # `held` closes the daemon's copy
     fill_bytes: int = 0  # allocated in the descriptor's file
     workers: int = 0
-    groups: Sequence[Path] = ()  # control groups that pay for both
+    groups: Sequence[Path] = ()  # control groups charged for the file and the workers
 
 
 @contextlib.asynccontextmanager
 async def held(holding: Holding, duration_ms: int) -> AsyncIterator[trio.Process]:
-    """The fault has begun within the block, and ends with it at the latest. Raises Refused, OSError."""
+    """Starts the fault, which ends with the block at the latest. Raises Refused, OSError."""
     assert duration_ms > 0, "timeout(1) takes 0 for no limit"
     passed = () if holding.descriptor is None else (holding.descriptor,)
     arguments = map(str, (holding.workers, holding.fill_bytes, holding.descriptor, *holding.groups))

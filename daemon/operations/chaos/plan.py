@@ -1,4 +1,4 @@
-"""Which tasks an experiment may hit, and how hard. Pure; raises Refused."""
+"""Decides which tasks an experiment may hit, and how hard. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def check_fault(fault: TaskFault) -> None:
 def choose(
     store: Store, service: objects.Service, request: RunChaosRequest, chance: random.Random
 ) -> list[objects.Task]:
-    """Ready tasks that the service's budget can do without."""
+    """Picks random ready tasks that the service's disruption budget can spare."""
     check_fault(request.fault)
     if not 1 <= request.task_count <= TASKS_MAX:
         raise Refused(f"an experiment hits 1 to {TASKS_MAX} tasks")
@@ -68,7 +68,7 @@ def _unfit(store: Store, service: objects.Service, fault: TaskFault) -> str:
 
 
 def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
-    """Only the limits of a task keep its fault from the other tenants of its host. A tmpfs counts as memory."""
+    """Returns why the fault could affect other tenants: only task limits contain it. A tmpfs counts as memory."""
     for task in tasks:
         if fault.kind == TaskFault.KIND_CPU and not spec_of(task).resources.cpu_limit_millis:
             return "it has no CPU limit, so the load would slow down other tenants; set deploy.resources.limits.cpus"
@@ -80,7 +80,7 @@ def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
 
 
 def standing_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> Standing:
-    """As if these tasks were not ready."""
+    """Returns the service's availability as if these tasks were not ready."""
     tasks = list(store.table(objects.Task).by("service", service.meta.id))
     for index, task in enumerate(tasks):
         if task.meta.id in task_ids:
@@ -91,7 +91,7 @@ def standing_without(store: Store, service: objects.Service, task_ids: Collectio
 
 
 def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:
-    """Why the service cannot do without these tasks; empty where it can."""
+    """Returns why the service cannot spare these tasks, or "" if it can."""
     left = standing_without(store, service, task_ids)
     if left.room >= 0:
         return ""
@@ -102,7 +102,7 @@ def over_budget(store: Store, service: objects.Service, task_ids: Collection[str
 
 
 def fill_bytes(fault: TaskFault, used_bytes: int, whole_bytes: int, shared_percent_max: int | None) -> int:
-    """How much of a file system to take. `shared_percent_max`: how full it may get; None: the task has it alone."""
+    """Returns the bytes to allocate. `shared_percent_max` limits how full a shared disk gets; None if not shared."""
     if shared_percent_max is None:
         return min(fault.size_bytes or whole_bytes, whole_bytes - used_bytes)
     room_bytes = max(whole_bytes * shared_percent_max // 100 - used_bytes, 0)

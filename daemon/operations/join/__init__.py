@@ -1,1 +1,1 @@
-"""How a host enters a cluster: both ends of the join port."""
+"""Lets a host enter a cluster: implements both ends of the join port."""

@@ -1,4 +1,4 @@
-"""A host with `[join] addresses` tries until it is in a cluster, and a voter with `announce` lets it find one."""
+"""Joins a host with `[join] addresses` to a cluster automatically, and announces voters that set `announce`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from spec.encodings import NotText, read_text
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.0  # at the token file; also the first pause
+POLL_INTERVAL_S = 1.0  # for the token file; also the first backoff delay
 SEARCH_PAUSE_S_MAX = 10.0
 REFUSED_PAUSE_S_MAX = 30.0  # well within the join port's limit of wrong tokens
 PROBLEMS_SHOWN_MAX = 3
@@ -35,20 +35,20 @@ _LOOKING = "it is looking for one"
 
 
 class AutoJoin:
-    """`problem`: why the host is not in."""
+    """Retries joining until it succeeds. `problem` says why the host has not joined."""
 
     def __init__(self, config: Config, discovery: Discovery, sockets: Sockets) -> None:
         self.problem = _LOOKING
         self._config = config
         self._discovery = discovery
         self._sockets = sockets
-        self._refusers: list[str] = []  # the last one last: another voter, or the other family, may do better
+        self._refusers: list[str] = []  # newest last; another voter or address family may do better
 
     async def run(
         self, wait_outside: Callable[[], Awaitable[str]], join: Callable[[JoinClusterRequest], Awaitable[None]]
     ) -> None:
-        """Until cancelled. `wait_outside` returns when the host is in no cluster, with what keeps it from
-        joining, if anything. `join` raises Refused."""
+        """Keeps joining until cancelled. `wait_outside` returns once the host is in no cluster, with whatever
+        prevents it from joining. `join` raises Refused."""
         backoff = Backoff(POLL_INTERVAL_S, SEARCH_PAUSE_S_MAX)
         while True:
             obstacle = await wait_outside()
@@ -83,7 +83,7 @@ class AutoJoin:
             await beat.sleep(POLL_INTERVAL_S)
 
     def _token(self) -> tuple[str, str]:
-        """The token to try; or none, and why."""
+        """Returns the token to try and "", or "" and the reason why there is none."""
         try:
             return read_token(self._config.join.token_file), ""
         except Refused as refused:
@@ -96,7 +96,7 @@ class AutoJoin:
 
 
 def read_token(path: Path) -> str:
-    """Raises Refused, which never quotes the file."""
+    """Returns the join token in the file. Raises Refused, whose message never quotes the file."""
     try:
         mode = path.stat().st_mode
         if not stat.S_ISREG(mode):
@@ -119,7 +119,7 @@ def read_token(path: Path) -> str:
 
 
 def _summary(problems: list[Refused]) -> str:
-    """In an order that does not change from round to round; what answered comes before what did not."""
+    """Joins the problems into one message, in a stable order: refusals come before unreachable addresses."""
     ordered = sorted(problems, key=lambda each: (each.kind is Kind.UNAVAILABLE, each.message))
     texts = list(dict.fromkeys(each.message for each in ordered))
     more = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []

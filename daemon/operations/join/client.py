@@ -1,4 +1,4 @@
-"""Joining a cluster: the token tells which CA to trust before anything is said."""
+"""Joins a cluster. The token identifies the CA to trust before anything is sent."""
 
 from __future__ import annotations
 
@@ -34,11 +34,10 @@ async def join_cluster(
     sockets: Sockets,
     before_saving: Callable[[], None] = lambda: None,
 ) -> tuple[Identity, list[str]]:
-    """Asks the voter at `request.address` to let this host in; when it returns, the identity is on disk. Also returns
-    what the cluster warns of, in words. `before_saving` is called once the cluster has let the host in.
+    """Asks the voter at `request.address` to admit this host, saves the identity, and returns it with the cluster's
+    warnings. `before_saving` is called once the host is admitted.
 
-    Raises Refused, in words, with nothing but the host's key left behind; IdentityBroken; OSError where the
-    identity cannot be written.
+    Raises Refused, leaving only the host's key on disk; IdentityBroken; OSError if the identity cannot be written.
     """
     token = tokens.parse(request.token)
     host, port = parse_place(request.address, config.join.port)
@@ -82,9 +81,9 @@ async def renew_by_join_port(
     sockets: Sockets,
     address_of: AddressOf = as_given,
 ) -> host_pb2.RenewCertificateReply:
-    """For a host whose certificate has expired: asks the voters that it knows, one after the other. It shows no
-    certificate, and the request is signed by its key. `usual_port`: of voters whose join port an earlier version
-    did not note. Raises Refused, the last voter's."""
+    """Renews an expired certificate by asking each known voter in turn. The host presents no certificate; its key
+    signs the request. `usual_port` is for voters whose join port an earlier version did not record. Raises the last
+    Refused."""
     trusted = fingerprints(identity.ca_pem)
     problem = Refused("this host knows no voter of its cluster", Kind.UNAVAILABLE)
     for node in identity.membership.nodes:
@@ -100,7 +99,7 @@ async def renew_by_join_port(
 
 
 async def cas_at(address: str, usual_port: int, token: str, now_unix_ms: int, sockets: Sockets) -> list[bytes]:
-    """The fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
+    """Returns the fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
     known, request = [tokens.parse(token).ca_sha256], host_pb2.JoinRequest()
     _, greeting = await ask(*parse_place(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False)
     return all_fingerprints(greeting)
@@ -136,5 +135,5 @@ def _membership(reply: host_pb2.JoinReply, request: host_pb2.JoinRequest) -> Mem
 
 
 def known_node(node: objects.Node) -> KnownNode:
-    """What a host keeps of a voter."""
+    """Returns the record that a host keeps of a voter."""
     return KnownNode(node.meta.id, node.meta.name, node.address, node.api_port, node.raft_port, node.join_port)

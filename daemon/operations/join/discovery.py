@@ -1,4 +1,4 @@
-"""From `[join] addresses` to a join port of the token's cluster. Nothing secret is sent on the way."""
+"""Resolves `[join] addresses` to a join port of the token's cluster, without sending anything secret."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from proto.rules.join_addresses import LAN, PROGRAM_PREFIX, command_of
 
 PLACES_MAX = 64  # of one entry in one round; a longer list gives another sample each time
 LOOK_UP_S_MAX = 30.0  # of one entry
-HEAD_START_S = 0.3  # of a place before the next is tried too
+HEAD_START_S = 0.3  # for one endpoint, before the next is tried too
 
 
 class Finder:
-    """One search. `problems` says why each entry or place was of no use."""
+    """Runs one search. `problems` says why each entry or endpoint failed."""
 
     def __init__(self, config: Config, discovery: Discovery) -> None:
         self.problems: list[Refused] = []
@@ -28,8 +28,8 @@ class Finder:
         self._discovery = discovery
 
     async def find(self, greet: Callable[[str], Awaitable[object]], last: Sequence[str]) -> str | None:
-        """The first HOST:PORT for which `greet` raises no Refused. Entries are looked up at the same time, so one that
-        hangs delays no other. The places in `last` are tried only if no other answers, in that order."""
+        """Returns the first HOST:PORT for which `greet` raises no Refused. Entries are resolved concurrently, so one
+        that hangs delays no other. The endpoints in `last` are tried, in that order, only if no other answers."""
         found: list[str] = []
         seen: set[str] = set()
 
@@ -64,7 +64,7 @@ class Finder:
         return found[0] if found else None
 
     async def _places(self, entry: str) -> list[str]:
-        """In random order, so that many hosts spread over the voters."""
+        """Returns an entry's endpoints in random order, so that many hosts spread over the voters."""
         found: set[tuple[str, int]] = set()
         with trio.move_on_after(LOOK_UP_S_MAX) as limit:
             if entry == LAN:
@@ -87,7 +87,7 @@ class Finder:
             return []
 
     async def _printed(self, entry: str) -> list[str]:
-        """Its output is not quoted: a program that fails may print credentials."""
+        """Returns the addresses that the entry's program prints. Errors omit its output, which may hold credentials."""
         try:
             words = (await self._discovery.run(command_of(entry))).decode("utf-8-sig", "replace").split()
         except OSError as error:
@@ -128,5 +128,5 @@ def _is_place(text: str) -> bool:
 
 
 def _shown(entry: str) -> str:
-    """Without a program's arguments, which may hold a secret."""
+    """Returns the entry for display, without a program's arguments, which may hold a secret."""
     return command_of(entry)[0] if entry.startswith(PROGRAM_PREFIX) else entry

@@ -1,6 +1,6 @@
-"""What on a host's disk keeps it from joining by itself: it has left a cluster, or is a copy of another host.
+"""Detects state on disk that forbids an automatic join: the host has left a cluster, or is a copy of another host.
 
-Two small files in the state folder tell. Only hosts with `[join] addresses` write them. All of it blocks.
+Two small files in the state folder record this. Only hosts with `[join] addresses` write them. All methods block.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class EarlierState:
         self._machine = config.identity_folder / "machine"  # the one on which the host's key was made
 
     def note_left(self, cluster_name: str) -> None:
-        """Before the identity goes, so that no crash lets the host back in."""
+        """Records the departure. Call it before removing the identity, so that no crash lets the host rejoin."""
         if self._config.join.addresses:
             with contextlib.suppress(OSError):  # on a full disk, an empty file is enough
                 self._left.touch()
@@ -34,7 +34,7 @@ class EarlierState:
         self._left.unlink(missing_ok=True)
 
     def obstacle(self) -> str:
-        """Why this host, which is in no cluster, must not join one by itself; empty if it may."""
+        """Returns why this host, which is in no cluster, must not join one automatically, or "" if it may."""
         with contextlib.suppress(FileNotFoundError):
             name = self._left.read_text(errors="replace")
             return (
@@ -47,16 +47,16 @@ class EarlierState:
         return ""
 
     def claim_key(self) -> None:
-        """Before an attempt. A key that an attempt on another machine has left came with an image: all its copies
-        would be one node."""
+        """Discards, before a join attempt, a key made on another machine. It came with a disk image, and all copies
+        of that image would be one node."""
         if self._recorded() != self._machine_id():
             forget_key(self._config.identity_folder)
             durable.make_folder(self._config.identity_folder, 0o700)
             self._record()
 
     def copy_problem(self, identity: Identity, has_its_address: bool) -> str:
-        """Not empty if `identity` is that of another host. New hardware alone does not make a copy, nor does a new
-        address: a copy that runs beside its original has both."""
+        """Returns a message if `identity` belongs to another host, or else "". Neither new hardware nor a new
+        address alone indicates a copy: one that runs beside its original has both."""
         if self._recorded() in (None, self._machine_id()):
             return ""
         if has_its_address:

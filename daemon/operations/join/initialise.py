@@ -1,4 +1,4 @@
-"""A new cluster: CA, keys, first node, operator and tokens, and the transaction that begins it."""
+"""Creates a cluster: its CA, keys, first node, operator, tokens and first transaction."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ from spec.app import DEFAULT_TENANT
 
 @dataclass(frozen=True)
 class NewCluster:
-    """What `initialise` made. Nothing of it is on disk: the caller writes the identity's keys, starts raft,
-    commits the transaction, saves the identity, and only then hands out the reply."""
+    """Holds the result of `initialise`. None of it is on disk: the caller writes the identity's keys, starts Raft,
+    commits the transaction, saves the identity, and only then sends the reply."""
 
     identity: Identity
     transaction: Transaction
@@ -57,7 +57,7 @@ def initialise(
     tunnel_mac: Callable[[str], str],
     sockets: Sockets,
 ) -> NewCluster:
-    """A new cluster with this host as its only node. Raises Refused: a setting that cannot work, in words."""
+    """Returns a new cluster with this host as its only node. Raises Refused for an invalid setting."""
     node_name = request.node_name or config.host.name or node_name_from_hostname(description.hostname)
     address = first_address(config, request.address, sockets)
     cluster_name = request.cluster_name or "fairway"
@@ -112,7 +112,7 @@ def _all_limits(now_unix_ms: int) -> list[objects.Permission]:
 
 
 def first_node(config: Config, key: keys.PublicKey, certificate_expires_unix_ms: int) -> objects.Node:
-    """The only voter of a cluster, without name, address and network."""
+    """Returns the node of a cluster's only voter, without name, address and network."""
     return objects.Node(
         meta=objects.Meta(id=keys.node_id_of(key), tenant=DEFAULT_TENANT, format=1),
         role=objects.NODE_ROLE_VOTER,
@@ -138,7 +138,7 @@ def _token(
 def first_operator(
     authority: CertificateAuthority, cluster_id: str, now_unix_ms: int, name: str = FIRST_OPERATOR
 ) -> control_pb2.InitialiseReply:
-    """The part of the reply that is the first operator's: a fresh key and its certificate."""
+    """Returns a reply with the first operator's credentials: a new key and its certificate."""
     key = keys.new_private_key()
     certificate = authority.sign_operator(key.public_key(), cluster_id, name, now_unix_ms)
     return control_pb2.InitialiseReply(
@@ -172,7 +172,7 @@ def _first_transaction(
 
 
 def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
-    """A store with nothing but the cluster: what the first leases are cut from."""
+    """Returns a store that holds only the cluster, from which the first leases are allocated."""
     store = Store()
     builder = TransactionBuilder().create(cluster)
     result, _ = store.apply(builder.build(new_id(), "local/init", now_unix_ms), 1)
@@ -181,7 +181,7 @@ def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
 
 
 def first_address(config: Config, wanted: str, sockets: Sockets) -> str:
-    """The address of a host that no other has seen yet. Raises Refused."""
+    """Returns the address for a cluster's first host, which no other host has seen yet. Raises Refused."""
     address = wanted or config.host.advertise_address
     if not address:
         return own_address(sockets)

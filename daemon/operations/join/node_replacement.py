@@ -1,7 +1,7 @@
-"""A host that has lost its key takes the place of its old node. Pure.
+"""Lets a host that has lost its key replace its old node. Pure.
 
-A node's id is the hash of its key, so the host is a new node, to which all that was the old one's is passed. That gives
-it the volumes, and the secrets of their tasks: it takes a token that an admin has made for this one node.
+A node's id is the hash of its key, so the host is a new node that inherits everything from the old one. That
+includes the volumes and the secrets of their tasks, so it requires a token that an admin has made for this one node.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _OF_THE_OLD_DAEMON = (
 
 
 def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects.Node | None:
-    """The node whose place the host `node_id` takes; None if it joins as itself. Raises Refused."""
+    """Returns the node that the host `node_id` replaces, or None if it joins as itself. Raises Refused."""
     if token.replaces_node_id in ("", node_id) or node_id in token.used_by:
         return None
     old = store.get(objects.Node, token.replaces_node_id)
@@ -45,8 +45,8 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
 
 
 def succeed(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
-    """Passes on to `node`, a changed copy of `old` with another id, what was that one's. Returns the cluster as it is
-    then; storing it and `node` is left to the caller. The tasks are replaced, as when a host is removed."""
+    """Transfers what `old` had to `node`, a changed copy of it with another id. Returns the updated cluster; the
+    caller stores it and `node`. The tasks are replaced, as when a host is removed."""
     store = draft.store
     old_id, node_id = old.meta.id, node.meta.id
     for name in _OF_THE_OLD_DAEMON:

@@ -1,4 +1,4 @@
-"""Whether a host may join, and what the store then holds: pure; leases, MAC and signature are arguments."""
+"""Decides whether a host may join, and plans its node. Pure: leases, MAC and signing are passed in."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from spec.http.service import INGRESS_LABEL
 
 
 class HostLeases(Protocol):
-    """What a new node leases: see daemon/state/leases.py."""
+    """Allocates the leases of a new node: see daemon/state/leases.py."""
 
     def host_block(self, node_id: str) -> tuple[objects.Lease, str]: ...
     def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]: ...
@@ -52,11 +52,11 @@ def plan_join(
     cluster_key: bytes,
     seen: str = "",
 ) -> host_pb2.JoinReply:
-    """The transaction that adds (or, for the same key, renews) the node, and the reply to it.
+    """Adds the node (or renews it, for the same key) and returns the reply.
 
-    `key` is the request's, proved to be the host's; `seen`: the address that it came from. Raises Refused: DENIED for
-    the token, INVALID for what the host says of itself,
-    CONFLICT for a name or address that another node has, EXHAUSTED.
+    `key` is the request's, proven to be the host's; `seen` is the request's source address. Raises Refused: DENIED
+    for the token, INVALID for what the host reports about itself, CONFLICT for another node's name or address,
+    EXHAUSTED.
     """
     store = draft.store
     cluster = cluster_of(store)
@@ -146,7 +146,7 @@ def _pools(cluster: objects.Cluster) -> tuple[str, str]:
 
 
 def host_network(block: str, ordinal: int, mac: str) -> objects.NodeNetwork:
-    """A node's place on the overlay: the first host address of its block is its own."""
+    """Returns a node's overlay settings; it takes the first host address of its block."""
     first = ipaddress.ip_network(block).network_address + 1
     return objects.NodeNetwork(block=block, tunnel_address=str(first), tunnel_mac=mac, ordinal=ordinal)
 
@@ -179,7 +179,7 @@ def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.Joi
 
 
 def _check_family(store: Store, request: host_pb2.JoinRequest) -> None:
-    """The overlay has one kind of outer packet: every host must be reached by the same family."""
+    """Raises Refused unless the host has the same IP family as all others, since the overlay uses only one."""
     wanted = ipaddress.ip_address(request.address).version
     other = 10 - wanted  # 4 and 6
     for node in store.table(objects.Node).grouped(_family, str(other)):
@@ -206,7 +206,7 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
 
 
 def _place(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
-    """A host that joins again keeps its public address, unless it gives another."""
+    """Sets and checks the node's site. A host that rejoins keeps its public address unless it gives another."""
     if request.public_address:
         rules.set_public_address(node, request.public_address, seen)
     if request.site_key and not rules.is_free_key(store, node.meta.id, request.site_key):

@@ -1,4 +1,4 @@
-"""The leader's part of joining: checks, plans and commits, then answers."""
+"""Handles join requests on the leader: checks, plans and commits, then answers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 
 def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
-    """Whether it has a valid token, or is signed by the key of a node."""
+    """Returns whether the request has a valid token, or is signed by the key of a node."""
     if not request.token_id:
         try:
             return node_id_of(requested_key(request.certificate_request_pem)) in store.table(objects.Node)
@@ -49,7 +49,7 @@ def _member(store: Store, node_id: str) -> objects.Node:
 
 
 class Registration:
-    """`register` is what daemon/operations/join/server.py calls; `writer` gives the leader's or raises Refused."""
+    """Registers hosts for the JoinServer. `writer` returns the leader's Writer or raises Refused."""
 
     def __init__(self, identity: Identity, writer: Callable[[], Writer], tunnel_mac: Callable[[str], str]) -> None:
         self._identity = identity
@@ -82,7 +82,7 @@ class Registration:
         return reply
 
     def renew_alone(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
-        """By this voter's own state: the host that asks may be the one that a majority lacks. None: refused."""
+        """Renews a certificate without a leader, as the caller may be needed for a quorum. Returns None if refused."""
         if request.token_id or request.roster_only:
             return None
         try:
@@ -92,7 +92,7 @@ class Registration:
             return None
 
     def _renew(self, draft: Draft, request: host_pb2.JoinRequest, node_id: str) -> host_pb2.JoinReply:
-        """Who has the certificate can do nothing with it without the node's key, which signed the request."""
+        """Signs a new certificate. It is useless without the node's key, which signed the request."""
         _member(draft.store, node_id)
         pem = request.certificate_request_pem
         renewed = sign_renewal(draft, self._identity.cluster_key, node_id, pem)

@@ -1,4 +1,4 @@
-"""Passes a connection on to the leader, within bounds of size and time, and tells it whose connection that is."""
+"""Forwards a connection to the leader, within size and time limits, and tells it the client's address."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _CHUNK_BYTES = 16 << 10
 
 
 class Incoming(trio.abc.HalfCloseableStream):
-    """A connection to the join port, which may begin with a JoinOrigin."""
+    """Wraps a connection to the join port, which may begin with a JoinOrigin."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._peeked = b""
 
     async def receive_origin(self) -> str:
-        """Empty where there is none. Raises FrameError, trio.BrokenResourceError."""
+        """Returns the JoinOrigin's address, or "" if there is none. Raises FrameError, trio.BrokenResourceError."""
         self._peeked = bytes(await self._stream.receive_some(1))
         if self._peeked != b"\0":  # the first byte of a short frame's length, and of no TLS record
             return ""

@@ -1,7 +1,7 @@
-"""A host of a stretched cluster that gets no session asks the voters' join port for its roster.
+"""Fetches the roster from the voters' join ports when a host of a stretched cluster gets no session.
 
-That port is reached outside of the tunnel. So a host finds back after the voters were replaced while it was away, and
-one that was removed, which no tunnel takes any more, learns so.
+That port is reached outside the tunnel. So a host can reconnect after the voters were replaced while it was away,
+and a removed host, which no tunnel accepts any more, learns of its removal.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ ASK_S_MAX = 5.0
 
 
 class RosterClient:
-    """`stored_voters`: as this host's own part in consensus knows them."""
+    """Asks voters for the roster. `stored_voters` returns the voters that this host's own Raft member knows."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class RosterClient:
         self._stored_voters, self._connected, self._removed = stored_voters, connected, removed
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Asks for the roster whenever the host has no session, until cancelled."""
         backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
             while self._paths.sites is None:

@@ -1,8 +1,8 @@
-"""The join port: lets hosts in, and gives clients their certificates. The leader answers; other voters relay to it.
+"""Serves the join port, which admits hosts and issues client certificates. Other voters relay to the leader.
 
-One exchange a connection, TLS 1.3 with this node's certificate: greeting, request, reply (proto/host.proto).
-A relayed exchange is encrypted from the host to the leader; the relaying voter sees none of it, and only
-adds the client's address.
+Each connection carries one exchange over TLS 1.3 with this node's certificate: greeting, request, reply
+(proto/host.proto). A relayed exchange is encrypted from the host to the leader; the relaying voter only adds the
+client's address.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ Register = Callable[[host_pb2.JoinRequest, str], Awaitable[host_pb2.JoinReply]]
 
 @dataclass(frozen=True)
 class LeaderPlace:
-    """Who leads, and where its join port is."""
+    """Identifies the leader and its join port."""
 
     node_id: str
     address: str
@@ -51,11 +51,10 @@ class LeaderPlace:
 class JoinServer:
     """Serves the join port of a voter.
 
-    `leader` says at each connection who leads, None where nobody is known to; `register(request, address of
-    the peer)` is called only while this node leads. `authorities`: as in Cluster. `renew_alone` answers a request
-    without a token while no leader can. `is_genuine` tells whether a request has a valid proof, and `is_voter` whether
-    an address is a voter's, which may speak for other addresses. Strangers who share an address with those do not use
-    up their limits.
+    `leader` returns the current leader, or None; `register(request, peer address)` is called only while this node
+    leads. `authorities` returns Cluster.authorities. `renew_alone` answers a request without a token while no leader
+    can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which may relay for
+    other addresses. Unauthenticated clients that share an address with either do not use up their limits.
     """
 
     def __init__(
@@ -109,7 +108,7 @@ class JoinServer:
             try:
                 address = str(stream.socket.getpeername()[0]).removeprefix("::ffff:")
             except OSError:
-                return  # gone before it was looked at
+                return  # the peer has already disconnected
             scope = trio.CancelScope()
             connection = Connection(address, scope.cancel)
             try:
@@ -147,7 +146,7 @@ class JoinServer:
         return False
 
     def _log(self, address: str, text: str, *values: object) -> None:
-        """What strangers can cause must not flood the log."""
+        """Logs with a rate limit per address, so that unauthenticated clients cannot flood the log."""
         now_ms = trio.current_time() * 1000
         if not self._logged.wait_ms(address, now_ms):
             self._logged.note(address, now_ms)
@@ -178,7 +177,7 @@ class JoinServer:
                 await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
 
     async def _answer(self, stream: Incoming, address: str, problem: str) -> None:
-        """The whole exchange; with a `problem` that is the reply, whatever the host asks."""
+        """Runs the whole exchange. A `problem` is sent as the error, unless `renew_alone` can answer the request."""
         secure = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
             await send_frame(secure, self._greeting())

@@ -1,1 +1,1 @@
-"""Rolling maintenance of hosts: the plans of the leader, and the programs that hosts run for it."""
+"""Performs rolling maintenance of hosts: the leader plans it, and hosts run its programs."""

@@ -1,4 +1,4 @@
-"""A host's part in maintenance: runs programs for the leader, verifies itself, and reports what updates it needs."""
+"""Runs maintenance programs on this host, verifies its health, and reports which updates it needs."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from spec.words import names_text
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 30.0  # whether packages have changed
-REBOOT_POLL_S = 600.0  # programs are restarted without that
+POLL_INTERVAL_S = 30.0  # between checks for changed packages
+REBOOT_POLL_S = 600.0  # the need for a reboot can change without a package change
 PROBED_HOSTS_MAX = 8
 
 
 @dataclass(frozen=True)
 class VerifiedParts:
-    """The parts of a host that must work again before its maintenance is over."""
+    """Holds the parts of a host that must work again before its maintenance is over."""
 
     node_id: str
     system: System
@@ -46,7 +46,7 @@ class VerifiedParts:
 
 
 class MaintenanceAgent:
-    """`run` it."""
+    """Serves the leader's maintenance calls on this host. `run` must be running."""
 
     def __init__(self, programs: Programs, host: VerifiedParts, reports: Reports, packages: PackageFetcher) -> None:
         self.packages = packages
@@ -87,7 +87,7 @@ class MaintenanceAgent:
         return maintenance.VerifyHostReply(problems=await self._problems(), reboot_needed=await self._reboot_needed())
 
     async def _problems(self) -> list[str]:
-        """What keeps tasks from working here."""
+        """Returns the problems that keep tasks from working on this host."""
         host = self._host
         if not host.connected():
             return ["it has no session with the leader"]

@@ -1,4 +1,4 @@
-"""The leader's loops for maintenance: asks the hosts that are in progress, plans, and commits."""
+"""Drives maintenance on the leader: polls the hosts that are in progress, plans, and commits."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ VOTER_LAG_ENTRIES_MAX = 100
 
 
 def consensus_of(status: RaftStatus) -> Consensus:
-    """As the leader sees it."""
+    """Returns the voters and their health, as the leader sees them."""
     leader_id, voters = status.leader_id or "", frozenset(status.voters)
     following = {
         peer.node_id
@@ -45,7 +45,7 @@ def consensus_of(status: RaftStatus) -> Consensus:
 
 
 class MaintenanceController:
-    """Keeps nothing between rounds: all that the next leader needs is in the store."""
+    """Advances runs and opens windows. It keeps nothing between rounds: all that a new leader needs is in the store."""
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context

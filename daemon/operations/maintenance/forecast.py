@@ -1,7 +1,7 @@
-"""What a drain for maintenance would do to the tasks of a host, and what stands in its way. Pure.
+"""Predicts what a maintenance drain would do to the tasks of a host, and what would block it. Pure.
 
-Nothing depends on it for safety: the drain itself keeps to budgets, and stops no task that can move before its
-replacement is ready.
+Safety does not depend on it: the drain itself respects budgets, and stops no movable task before its replacement is
+ready.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Forecast:
 
 
 class Forecaster:
-    """For any number of hosts, each as if it were the only one."""
+    """Forecasts drains for any number of hosts, each as if it were the only one drained."""
 
     def __init__(self, store: Store, nodes: Mapping[str, objects.Node], now_unix_ms: int) -> None:
         self._store = store

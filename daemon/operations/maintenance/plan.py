@@ -1,4 +1,4 @@
-"""Which host's turn it is, over all maintenance runs. Pure.
+"""Decides which host is next, across all maintenance runs. Pure.
 
 Hosts that are in maintenance together are in one zone, and at most one of them votes. There are no more of them than
 any of their runs allows.
@@ -24,7 +24,7 @@ Question = tuple[str, str, int]
 
 
 def question(run: Maintenance, host: MaintenanceHost) -> Question:
-    """An answer counts only for the step and the program that it was asked for."""
+    """Returns the key of a host's answer, which is valid only for the step and program that it was requested for."""
     return run.meta.id, host.node_id, program_number(host)
 
 
@@ -33,7 +33,7 @@ def in_progress(runs: Sequence[Maintenance]) -> list[tuple[Maintenance, Maintena
 
 
 def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, consensus: Consensus) -> bool:
-    """Asked at the last moment: the leader that recorded the step may be the voter that has failed since."""
+    """Rechecks safety just before a program starts: the leader that recorded the step may have failed since."""
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
@@ -43,7 +43,7 @@ def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, con
 
 
 def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
-    """Ids of the other hosts that may be away at any moment."""
+    """Returns the ids of the other hosts that may go down at any moment."""
     return {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
 
 
@@ -103,7 +103,7 @@ def _start_next(
             return False
         return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
 
-    # The forecast of the next host is to see the drains of those before it.
+    # The next host's forecast must see the drains of the hosts before it.
     has_room = all(len(busy) < min(_at_once(run), _at_once(its)) and step_of(host) >= DRAIN for its, host in busy)
     able = [host for host in waiting if not busy or may_join(host)] if has_room else []
     if not able:

@@ -1,4 +1,4 @@
-"""The programs that a host runs for maintenance: starts their supervisors, and reads what these record. Blocking."""
+"""Runs maintenance programs on a host: starts their supervisors, and reads what they record. Blocking."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SHELL = "/bin/sh"
 
 
 class Programs:
-    """Records are on disk. Scripts, which may hold secrets, are in memory below `run_folder` while they run."""
+    """Keeps program records on disk. Scripts, which may hold secrets, stay in memory under `run_folder` as they run."""
 
     def __init__(self, state_folder: Path, run_folder: Path) -> None:
         self._records = state_folder / "maintenance"
@@ -36,7 +36,7 @@ class Programs:
         self._starting = threading.Lock()
 
     def run(self, request: RunProgramRequest, host_name: str) -> ProgramStatus:
-        """Starts it unless it ever was. Raises Refused, where it has not started."""
+        """Starts the program unless it was ever started, and returns its status. Raises Refused if it cannot start."""
         record = self._folder(request.run_id) / str(request.number)
         try:
             with self._starting:
@@ -95,7 +95,7 @@ class Programs:
         self._supervise(name, order_file, record)
 
     def _supervise(self, name: str, order_file: Path, record: Path) -> None:
-        """Returns when the supervisor has recorded the start."""
+        """Launches the supervisor, and returns when it has recorded the start."""
         until_s = time.monotonic() + START_S_MAX
         # Package managers need system calls that fairwayd's unit denies.
         argv = [*detaching(f"fairway-maintenance-{name}"), sys.executable, "-I", supervisor.__file__, str(order_file)]
@@ -106,7 +106,7 @@ class Programs:
             time.sleep(0.01)
 
     def _status(self, record: Path) -> ProgramStatus:
-        """Of a program that was started."""
+        """Returns the status of a program that was started."""
         status = ProgramStatus(rebooted=record.with_suffix(STARTED).read_text() != self._boot_id())
         with record.with_suffix(LOCK).open("a") as lock:
             try:
@@ -121,7 +121,7 @@ class Programs:
         return status
 
     def _boot_id(self) -> str:
-        """With the start time of process 1, since a host that is a container restarts under the same kernel."""
+        """Returns the boot id plus the start time of process 1: a containerised host restarts under the same kernel."""
         kernel = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         return f"{kernel}/{Path('/proc/1/stat').read_text().rpartition(')')[2].split()[19]}"
 

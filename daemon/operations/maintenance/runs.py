@@ -1,4 +1,4 @@
-"""Creating a maintenance run, and what operators can do to one. Pure."""
+"""Creates maintenance runs, and applies operators' commands to them. Pure."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ _LABEL = re.compile(r"(?:node\.labels\.)?(.+?)\s*(==?|!=)\s*(.*)", re.DOTALL)
 
 
 def open_runs(store: Store) -> list[Maintenance]:
-    """Oldest first."""
+    """Returns the runs that have not ended, oldest first."""
     return sorted((run for run in store.table(Maintenance) if not has_ended(run)), key=lambda run: run.number)
 
 
 def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
-    """By name; empty where none has the condition that is asked for. Raises Refused where `hosts` matches none."""
+    """Returns the spec's nodes that have the required condition, by name. Raises Refused if `hosts` matches none."""
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
     if spec.hosts:
         ids = {node.meta.id for selector in spec.hosts for node in _selected(nodes, selector)}
@@ -45,7 +45,7 @@ def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
 
 
 def _selected(nodes: Sequence[objects.Node], selector: str) -> list[objects.Node]:
-    """Hosts with any of its names and all of its labels."""
+    """Returns the hosts that have any of the selector's names and all of its labels."""
     found, named = list(nodes), set[str]()
     for term in map(str.strip, selector.split(",")):
         if label := _LABEL.fullmatch(term):
@@ -63,7 +63,7 @@ def _selected(nodes: Sequence[objects.Node], selector: str) -> list[objects.Node
 def create_run(
     draft: Draft, run_id: str, spec: MaintenanceSpec, nodes: Iterable[objects.Node], started_by: str
 ) -> Maintenance:
-    """At most one in a draft. Raises Refused (EXHAUSTED)."""
+    """Creates a run; call it at most once per draft. Raises Refused (EXHAUSTED)."""
     if len(open_runs(draft.store)) >= OPEN_RUNS_MAX:
         raise Refused(f"{OPEN_RUNS_MAX} runs are open; resume or abort some: fairway maintenance ls", Kind.EXHAUSTED)
     runs = sorted(draft.store.table(Maintenance), key=lambda run: run.number)
@@ -91,7 +91,7 @@ def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:
 def end_host(
     draft: Draft, run: Maintenance, host: MaintenanceHost, state: MaintenanceHost.State.ValueType, why: str = ""
 ) -> None:
-    """Ends its attempt and its cordon in the same transaction."""
+    """Ends the host's attempt and removes its cordon in the same transaction."""
     release(draft, run, host)
     host.state, host.message, host.ended_unix_ms, host.blocked_since_unix_ms = state, why, draft.now_unix_ms, 0
     if state != MaintenanceHost.STATE_FAILED:  # else its next attempt waits for them
@@ -111,7 +111,7 @@ def end_run(draft: Draft, run: Maintenance, state: Maintenance.State.ValueType, 
 
 
 def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Maintenance:
-    """The run as it will be. Raises Refused."""
+    """Pauses, resumes or aborts a run, or skips a host, and returns the updated run. Raises Refused."""
     stored = draft.store.get(Maintenance, request.run) or draft.store.table(Maintenance).unique("name", request.run)
     if stored is None:
         raise Refused(f"there is no run {request.run!r}; `fairway maintenance ls` lists them", Kind.NOT_FOUND)

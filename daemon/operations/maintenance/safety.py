@@ -1,4 +1,4 @@
-"""Whether the cluster can spare a host, as far as other hosts and consensus are concerned. Pure."""
+"""Decides whether the cluster can spare a host, given the other hosts and the quorum. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from spec.words import names_text
 
 @dataclass(frozen=True)
 class Obstacle:
-    """`lasting`: waiting does not help."""
+    """Describes what blocks a host's maintenance. `lasting` means that waiting does not help."""
 
     words: str
     lasting: bool = False
@@ -21,7 +21,7 @@ class Obstacle:
 
 @dataclass(frozen=True)
 class Consensus:
-    """Node ids. `healthy`: the voters that the leader hears and that have its log, the leader among them."""
+    """Lists voters by node id. `healthy` has the leader and the voters that it hears from and that have its log."""
 
     leader_id: str
     voters: frozenset[str]
@@ -39,8 +39,8 @@ def host_obstacles(
     in_maintenance: Collection[str] = (),
     cut_off: Collection[str] = (),
 ) -> Iterator[Obstacle]:
-    """`in_maintenance`: ids of other hosts that may be away at any moment; `cut_off`: of those that hold up only
-    their own turn."""
+    """Yields the reasons why the node cannot be spared. `in_maintenance` has the ids of other hosts that may go down
+    at any moment; `cut_off` has those of unreachable hosts that block only their own turn."""
     unready = sorted(
         other.meta.name
         for other in nodes.values()

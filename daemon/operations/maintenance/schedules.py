@@ -1,4 +1,4 @@
-"""Schedules: each window starts a run, or continues the one that the window before left unfinished. Pure."""
+"""Plans maintenance schedules: each window starts a run, or continues the previous window's unfinished run. Pure."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from spec.rehearsal import HELD_BACK
 
 SCHEDULES_MAX = 50
 
-CopyScript = Callable[[MaintenanceSchedule, Maintenance], None]  # seals the script of the one for the other
+CopyScript = Callable[[MaintenanceSchedule, Maintenance], None]  # reseals the schedule's script for the run
 
 
 def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
-    """Adds it, in place of one of its name. Raises Refused."""
+    """Adds the schedule, replacing any with the same name. Raises Refused."""
     table = draft.store.table(MaintenanceSchedule)
     if table.unique("name", schedule.meta.name) is not None:
         remove_schedule(draft, schedule.meta.name)
@@ -46,7 +46,7 @@ def _coming_window(schedule: MaintenanceSchedule, now_unix_ms: int) -> tuple[int
 
 
 def remove_schedule(draft: Draft, name: str) -> None:
-    """Its run takes no further host. Raises Refused (NOT_FOUND)."""
+    """Removes the schedule; its open run starts no further host. Raises Refused (NOT_FOUND)."""
     schedule = draft.store.table(MaintenanceSchedule).unique("name", name)
     if schedule is None:
         raise Refused(f"there is no schedule {name!r}; `fairway maintenance schedule ls` lists them", Kind.NOT_FOUND)
@@ -60,7 +60,7 @@ def remove_schedule(draft: Draft, name: str) -> None:
 
 
 def next_schedule(store: Store) -> MaintenanceSchedule | None:
-    """The one whose window opens first."""
+    """Returns the schedule whose window opens first."""
     coming = (each for each in store.table(MaintenanceSchedule) if each.next_end_unix_ms)
     return min(coming, key=lambda each: each.next_start_unix_ms, default=None)
 
@@ -95,7 +95,7 @@ def plan_window(draft: Draft, copy_script: CopyScript) -> None:
 
 
 def _open_window(draft: Draft, schedule: MaintenanceSchedule, end_unix_ms: int, copy_script: CopyScript) -> str:
-    """What was done, in words. Raises Refused."""
+    """Starts or continues the schedule's run, and returns a message that says what was done. Raises Refused."""
     if is_rehearsal(draft.store):
         return HELD_BACK
     if (run := _open_run(draft.store, schedule)) is not None:

@@ -1,8 +1,8 @@
-"""One host's way through the steps of a maintenance run. Pure.
+"""Advances one host through the steps of a maintenance run. Pure.
 
-A step is committed before anything is done for it, and its end is committed with the start of the next one. Any leader
-can go on from there: draining is the orchestrator's work, and a host starts each program only once however often it is
-asked (programs.py).
+A step is committed before anything is done for it, and its end is committed with the start of the next one. Any
+leader can continue from there: the orchestrator does the draining, and a host starts each program only once, however
+often it is asked (programs.py).
 """
 
 from __future__ import annotations
@@ -48,24 +48,24 @@ STOP_MS_MAX = 45_000  # from the deadline until a host has stopped its program
 IMAGE_WAIT_MS_MAX = 30_000  # a host with a full disk fetches an image only when it has a task for it
 MESSAGE_CHARACTERS_MAX = 600
 
-Answer = ProgramStatus | VerifyHostReply | str  # a text: why the host gave none
+Answer = ProgramStatus | VerifyHostReply | str  # a string says why the host did not answer
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """Of a step that has not succeeded: it waits, or has `failed`."""
+    """Describes a step that has not succeeded: it is waiting, or has `failed`."""
 
     words: str = ""
     failed: bool = False
 
 
 def deadline_unix_ms(run: Maintenance, host: MaintenanceHost) -> int:
-    """Counts from its cordon: before that it may be waiting for other hosts."""
+    """Returns the host's deadline, counted from its cordon: before that it may be waiting for other hosts."""
     return host.steps[0].ended_unix_ms + (run.spec.deadline_ms or DEADLINE_MS)
 
 
 def program_number(host: MaintenanceHost) -> int:
-    """Of the program of its step. It stays the same, also in a later attempt, until that program's end is recorded."""
+    """Returns the number of the step's program. It stays the same, even across attempts, until its end is recorded."""
     return host.programs_ended * 1_000 + step_of(host)
 
 
@@ -75,8 +75,8 @@ def in_canary(run: Maintenance) -> bool:
 
 @dataclass
 class Visit:
-    """A host that is in progress; `run` and `host` are changed in place. `others`: ids of the other hosts that are
-    past their preflight. `answer`: the host's, to what this step asks."""
+    """Advances a host that is in progress, changing `run` and `host` in place. `others` has the ids of the other
+    hosts that are past their preflight. `answer` is the host's reply to this step's request."""
 
     draft: Draft
     run: Maintenance
@@ -91,7 +91,7 @@ class Visit:
         return self.nodes[self.host.node_id]
 
     def advance(self) -> None:
-        """At most one step further."""
+        """Moves the host forward by at most one step."""
         step, now = step_of(self.host), self.draft.now_unix_ms
         outcome = _STEPS[step](self)
         runs = isinstance(self.answer, ProgramStatus) and self.answer.state == ProgramStatus.STATE_RUNNING

@@ -35,7 +35,7 @@ NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells report them
 
 
 class Output:
-    """The pipe that a program and all its children write to, and the file that keeps what they write."""
+    """Copies output from the pipe that a program and all its children write to into a file."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -45,7 +45,7 @@ class Output:
         self._tail = b""
 
     def pump(self, wait_s: float) -> bool:
-        """Whether anything came within that time."""
+        """Copies one chunk, and returns whether any data arrived within `wait_s`."""
         if not select.select(self._pipes, [], [], wait_s)[0]:
             return False
         if not (data := os.read(self._pipes[0], PIECE_BYTES)):
@@ -60,13 +60,13 @@ class Output:
             self._file.write(data)
 
     def drain(self) -> None:
-        """Keeps what is still in the pipe."""
+        """Copies what is still in the pipe."""
         until_s = time.monotonic() + LAST_OUTPUT_S_MAX
         while self.pump(0) and time.monotonic() < until_s:
             pass
 
     def finish(self) -> None:
-        """Puts on disk what the program has written until its end."""
+        """Flushes to disk everything that the program wrote before it ended."""
         self.drain()
         if self._tail:
             self.keep(f"\n[more than {OUTPUT_BYTES_MAX >> 20} MiB of output; only its end follows]\n".encode())
@@ -97,7 +97,7 @@ def supervise(order_file: Path) -> None:
 
 
 def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
-    """Until the program has ended; after its deadline, until all that it has started has."""
+    """Runs the program and waits for it to end; after its deadline, also for all processes that it started."""
     try:
         if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
             raise OSError(ctypes.get_errno(), "its children cannot be tracked")
@@ -128,7 +128,7 @@ def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
 
 
 def _reap(exit_codes: dict[int, int | None]) -> bool:
-    """Collects children that have ended, and fills in the exit codes that are asked for; whether any child is left."""
+    """Reaps ended children, fills in the requested exit codes, and returns whether any child is left."""
     try:
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
             if exit_codes.get(ended[0], 0) is None:
@@ -139,7 +139,7 @@ def _reap(exit_codes: dict[int, int | None]) -> bool:
 
 
 def _signal_descendants(number: signal.Signals) -> None:
-    """Whatever their process group or session: orphans become children of this process, which is their subreaper."""
+    """Signals all descendants, whatever their group or session: this process is a subreaper and adopts orphans."""
     children: dict[int, list[int]] = {}
     for folder in (each for each in Path("/proc").iterdir() if each.name.isdecimal()):
         with contextlib.suppress(OSError, IndexError):
@@ -153,7 +153,7 @@ def _signal_descendants(number: signal.Signals) -> None:
 
 
 def _write(path: Path, text: str) -> None:
-    """Whole or not at all, and on disk with the folders that lead to it."""
+    """Writes the file atomically, and syncs it and its parent folders."""
     fresh = path.with_suffix(".new")
     with fresh.open("w") as file:
         file.write(text)

@@ -1,4 +1,4 @@
-"""A host's part of a rotation: its CAs, its certificate and its cluster key follow what the cluster says."""
+"""Keeps this host's CAs, certificate and cluster key in step with the cluster during a rotation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
 class RotationAgent:
-    """`reconnect` dials the other Raft members again. `mesh_follows`: whether the proxy uses a cluster's CAs."""
+    """Applies rotations. `reconnect` redials Raft peers; `mesh_follows` says if the proxy uses a cluster's CAs."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class RotationAgent:
         self._problem = self._key_problem = ""
 
     def changed(self) -> None:
-        """Called when the view has changed."""
+        """Wakes the agent if the view's cluster or nodes have changed."""
         if self._version() != self._seen_version:
             self._wake.set()
 
@@ -79,7 +79,7 @@ class RotationAgent:
                 await self._wake.wait()
 
     async def follow_key(self, store: Store) -> None:
-        """By the voter's own store, which may be older than its view: the key must open that."""
+        """Follows the key in the voter's own store, which the key must open and which may lag behind the view."""
         followed = b""
         while True:
             self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
@@ -96,7 +96,7 @@ class RotationAgent:
             await store.changed(revision)
 
     def trust(self, ca_pem: bytes, drain_s: float) -> None:
-        """Makes these the host's CAs, and ends what was connected under others. Raises OSError, ValueError."""
+        """Makes these the host's CAs, and closes connections made under dropped ones. Raises OSError, ValueError."""
         identity, before = self._identity, self._identity.authorities
         if ca_pem == identity.ca_pem == self._saved_ca_pem:
             return
@@ -123,7 +123,7 @@ class RotationAgent:
             self._saved_key = cluster_key
 
     async def _follow(self) -> str:
-        """Returns what went wrong."""
+        """Applies the cluster's CAs and renews the certificate if needed. Returns an error message, or ""."""
         cluster = self.view.cluster
         # A view that was read from disk may be older than the identity.
         if cluster is None or not self.view.complete:
@@ -142,12 +142,12 @@ class RotationAgent:
         return self._identity.issuer_of(self._identity.certificate) != load_certificate(cluster.ca_certificate_pem)
 
     def _is_incomplete(self, cluster: objects.Cluster) -> bool:
-        """Whether a renewal would add what an older build left out."""
+        """Returns whether a renewal would add what an older build left out."""
         lacks_name = cluster.feature_level >= MONITORING_LEVEL and not has_metrics_name(self._identity.certificate)
         return lacks_name or self._is_key_unknown(cluster)
 
     def _is_key_unknown(self, cluster: objects.Cluster) -> bool:
-        """Older builds stored only the hash of a voter's public key; a renewal stores the key."""
+        """Returns whether this voter's public key is missing. Older builds stored only its hash; a renewal adds it."""
         node = self.view.node(self._identity.node_id)
         lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
         return lacks and cluster.feature_level >= ACCESS_LEVEL

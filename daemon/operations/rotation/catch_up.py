@@ -1,5 +1,5 @@
-"""A host that missed a rotation of the CA is refused by all others. It learns the new CA at a voter's join port, and
-gets a certificate there by proving its own key."""
+"""Brings back a host that missed a CA rotation and is refused by all others. It learns the new CA at a voter's join
+port, and gets a certificate there by proving that it holds its key."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
 
 
 class CatchUp:
-    """`usual_port`: of voters whose join port an earlier version did not note."""
+    """Asks voters for the new CA. `usual_port` is for those whose join port an earlier version did not record."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class CatchUp:
         self._connected, self._removed = connected, removed
 
     async def run(self) -> None:
-        """gRPC does not tell why a handshake failed, so any lasting lack of a session is a reason to ask."""
+        """Asks the voters whenever the host stays without a session, since gRPC does not say why a handshake failed."""
         backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
             await trio.sleep(backoff.delay)
@@ -82,7 +82,7 @@ class CatchUp:
             with trio.fail_after(ASK_S_MAX):
                 reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)
             if reply.certificate_pem and not others.cancel_called:
-                # No time to finish for calls that began here under the old CA: they could be passed on now.
+                # Calls that began here under the old CA get no time to finish: they could now be forwarded.
                 self._follower.trust(bundle_of(greeting), 0)
                 identity.renew(reply.certificate_pem, clock.unix_ms())
                 self._peers.renew()
@@ -98,7 +98,7 @@ class CatchUp:
             logger.warning("the new certificate from %s cannot be used: %s", node.name, error)
 
     def _is_behind(self, greeting: JoinGreeting) -> bool:
-        """False also where the voter is the one that is behind."""
+        """Returns whether this host has missed a rotation; False if it is the voter that is behind."""
         identity = self._identity
         listed, trusted = all_fingerprints(greeting), fingerprints(bundle_of(greeting))
         if ca_fingerprint(identity.ca_certificate) not in listed[: listed.index(trusted[-1]) + 1]:

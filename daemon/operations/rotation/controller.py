@@ -1,4 +1,4 @@
-"""The leader's part of a rotation: it asks each host how far it is, and begins the next phase when all are ready."""
+"""Drives a rotation on the leader: polls each host's progress, and starts the next phase when all are ready."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ NAMES_MAX = 10  # for each reason to wait
 
 
 def is_absent(node: objects.Node, rotation: Rotation) -> bool:
-    """Such a host is not waited for; it catches up by itself (catch_up.py)."""
+    """Returns whether the host is down or skipped. It is not waited for, and catches up by itself (catch_up.py)."""
     return node.state == objects.NODE_STATE_DOWN or node.meta.id in rotation.skipped_node_ids
 
 
 class RotationController:
-    """Its state is in memory only: a new leader asks all hosts again."""
+    """Tracks the hosts' progress in memory only: a new leader asks all hosts again."""
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter

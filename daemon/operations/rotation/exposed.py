@@ -1,4 +1,4 @@
-"""What someone with a voter's state from before a rotation could read or create, and what to do about it. Pure."""
+"""Lists what a thief of a voter's pre-rotation state could read or create, and the remedies. Pure."""
 
 from __future__ import annotations
 
@@ -56,7 +56,8 @@ SEALED = {
 
 
 def exposed(store: Store, before_unix_ms: int, now_unix_ms: int) -> list[Exposed]:
-    """Leaves out what is newer than `before_unix_ms`, unless it grants access: the thief may have created it."""
+    """Lists the exposed objects. Those newer than `before_unix_ms` count only if they grant access: the thief may
+    have created them."""
     found = []
     for kind, remedy, things in _groups(store, before_unix_ms, now_unix_ms):
         if names := sorted(set(map(_name, things))):

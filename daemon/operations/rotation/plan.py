@@ -1,4 +1,4 @@
-"""The transactions that begin a rotation and take it from phase to phase."""
+"""Plans the start of a rotation and its phase changes."""
 
 from __future__ import annotations
 
@@ -87,8 +87,8 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
 
 
 def plan_next_phase(draft: Draft, identity: Identity) -> None:
-    """For when all hosts have done their part of the present one. While something is sealed under the old key, it plans
-    to seal that again instead. Raises Refused."""
+    """Starts the next phase, once all hosts have finished the current one. While anything is sealed under the old
+    key, it reseals that instead. Raises Refused."""
     cluster, cluster_key = deepcopy(cluster_of(draft.store)), cluster_key_for(draft.store, identity)
     rotation = cluster.rotation
     if rotation.phase == Rotation.PHASE_TRUST:
@@ -128,7 +128,7 @@ def _check(request: StartRotationRequest) -> None:
 
 
 def _check_routes(store: Store, request: StartRotationRequest) -> None:
-    """In a cluster of an older release, browsers may trust the very CA that is to be dropped."""
+    """Raises Refused if routes still use the CA to be dropped, as they may in a cluster from an older release."""
     if not request.ca or request.stolen or route_authority(store).certificate_pem:
         return
     if any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate)):
@@ -140,7 +140,7 @@ def _check_routes(store: Store, request: StartRotationRequest) -> None:
 
 
 def _check_absent(store: Store, skipped: set[str]) -> None:
-    """A voter that is still a node gets the new CA and key when it returns, also in a thief's hands."""
+    """Refuses if a voter is absent and not skipped: it would get the new CA and key on return, even if stolen."""
     voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
     absent = sorted(n.meta.name for n in voters if n.state != objects.NODE_STATE_READY and n.meta.id not in skipped)
     if absent:
@@ -152,7 +152,7 @@ def _check_absent(store: Store, skipped: set[str]) -> None:
 
 
 def _revoke_join_tokens(draft: Draft) -> None:
-    """The stolen host has joined with one of them."""
+    """Revokes all valid join tokens, since the stolen host joined with one of them."""
     for token in draft.store.table(objects.JoinToken):
         if not token.revoked and token.expires_unix_ms > draft.now_unix_ms:
             after = draft.edit(token)
@@ -167,8 +167,8 @@ def _operator_key(request: StartRotationRequest) -> PublicKey | None:
 
 
 def _plan_operators(draft: Draft, rotation: Rotation, starter: str) -> None:
-    """An operator gets a certificate from the new CA by a key that its account lists. Operators' contexts are made on
-    voters, so after a theft only the starter's new key counts."""
+    """Records which operator keys may get a certificate from the new CA. Operators' contexts are made on voters, so
+    after a theft only the new key of the operator who started the rotation counts."""
     key_sha256 = rotation.operator_key_sha256
     if key_sha256 and not (rotation.stolen and draft.store.table(Account).unique("name", starter)):
         plan_admin(draft, RecordAdminRequest(name=starter, public_key_sha256=key_sha256))

@@ -26,7 +26,7 @@ _SEALED_BY_CALLS = frozenset(kind.table for kind in SEALED_KINDS if kind.message
 
 
 def context_of(cluster_id: str, stored: Any, name: str) -> str:
-    """Under which a field is sealed. Three kinds are older than `field_context`."""
+    """Returns the context under which a field is sealed. Three kinds predate `field_context`."""
     if isinstance(stored, objects.Cluster):
         return ca_context(cluster_id)
     if isinstance(stored, objects.TaskFile):
@@ -37,9 +37,8 @@ def context_of(cluster_id: str, stored: Any, name: str) -> str:
 
 
 def plan_resealing(draft: Draft, cluster_key: bytes) -> None:
-    """The next objects that are not sealed under the first of the keys; no operations when there are none.
-
-    Raises Refused for one that no key opens."""
+    """Reseals the next batch of objects that are not sealed under the first key; changes nothing if none are left.
+    Raises Refused for an object that no key opens."""
     cluster_id = cluster_of(draft.store).meta.id
     for kind in SEALED_KINDS:
         for stored in draft.store.table(kind.message):

@@ -1,4 +1,4 @@
-"""At the join port, a user or an operator trades a certificate of an earlier CA for one of the present CA."""
+"""Lets a user or operator trade a certificate from an earlier CA for a current one, at the join port."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from proto.formats.authorities import bundle_of, issuer_among
 from proto.process import clock
 from proto.rules.metadata import CA_REPLACED
 
-CERTIFICATE_BYTES_MAX = 2 << 10  # twice ours; `issuer_among` keeps thousands, and here strangers send them
+CERTIFICATE_BYTES_MAX = 2 << 10  # twice our size; `issuer_among` caches thousands, and anyone can send one
 
 
 async def trade_certificate(
     voter: VoterContext, memory: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
-    """On the leader. The old certificate may be forged, so it is the key that counts. Raises Refused."""
+    """Issues the new certificate, on the leader. The old one may be forged, so only the key counts. Raises Refused."""
     key, store, now_unix_ms = requested_key(request), await voter.current_store(), clock.unix_ms()
     cluster = cluster_of(store)
     peer = _holder(cluster, request.old_certificate_pem, key, now_unix_ms)
@@ -45,7 +45,7 @@ async def trade_certificate(
 
 
 def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
-    """Refuses a certificate that has expired."""
+    """Returns the identity in a certificate from an earlier CA. Raises Refused if it is invalid or has expired."""
     earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
     try:
         if len(pem) > CERTIFICATE_BYTES_MAX:

@@ -1,1 +1,1 @@
-"""Upgrades of Fairway itself. `daemon/upgrade/main.py` is the program that upgrades one host."""
+"""Upgrades Fairway itself. `daemon/upgrade/main.py` is the program that upgrades one host."""

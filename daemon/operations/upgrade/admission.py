@@ -1,4 +1,4 @@
-"""Whether the cluster takes a package for an upgrade. Pure.
+"""Decides whether the cluster accepts a package for an upgrade. Pure.
 
 The signature vouches for the digest, and each host compares the file with the digest before it unpacks anything.
 """
@@ -22,7 +22,7 @@ SIGNATURE_BYTES = 64
 
 
 def admit_package(store: Store, package: FairwayPackage, *, dry_run: bool) -> None:
-    """Raises Refused. For a dry run it need not be uploaded."""
+    """Raises Refused unless the package is valid, signed if required, and uploaded (not needed for a dry run)."""
     named = 0 < len(package.name) <= NAME_CHARACTERS_MAX and package.name.isprintable()
     if not named or not is_digest(f"sha256:{package.sha256}"):
         raise Refused("a package needs a name and its SHA-256")

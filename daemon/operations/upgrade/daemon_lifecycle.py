@@ -1,4 +1,4 @@
-"""What the cluster learns of this daemon's starts and stops: how the last one ended, that it stops, an upgrade."""
+"""Reports to the cluster how the previous daemon ended, and whether this one is stopping or being upgraded."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ UPGRADE_POLL_S = 0.5
 
 
 class DaemonLifecycle:
-    """Two files are there while a daemon runs: one on disk, and one in memory, which a restart of the host takes."""
+    """Detects unclean stops by two marker files: one on disk, and one in memory, which a reboot removes."""
 
     def __init__(self, host: HostConfig, versions: Versions) -> None:
         self._now = DaemonLife()
@@ -30,7 +30,7 @@ class DaemonLifecycle:
         self._on_disk, self._in_memory = host.state_folder / "running", host.run_folder / "running"
 
     def begin(self) -> None:
-        """Once this is the only daemon of the host."""
+        """Determines how the last daemon ended, and writes the markers. Call it once this is the host's only daemon."""
         if self._in_memory.exists():
             self._now.last_end = DaemonLife.END_CRASH
             logger.warning("the last fairwayd did not stop cleanly: it crashed or was killed")
@@ -42,12 +42,12 @@ class DaemonLifecycle:
             _mark(path, running=True)
 
     def end(self) -> None:
-        """After a stop that was asked for."""
+        """Removes the markers after a requested stop."""
         for path in (self._on_disk, self._in_memory):
             _mark(path, running=False)
 
     async def report(self, reports: Reports, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Returns when no upgrade is under way any more."""
+        """Reports the daemon's state, and returns when no upgrade is in progress any more."""
         reports.life(self._now)
         task_status.started()
         while self._now.upgrading:
@@ -56,7 +56,7 @@ class DaemonLifecycle:
             reports.life(self._now)
 
     async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
-        """Returns the id of this stop when the cluster has stored it, or after TELL_S_MAX."""
+        """Reports a stop, and returns its id when the cluster has stored it, or after TELL_S_MAX."""
         self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), self._versions.on_trial()
         reports.life(self._now)
         with trio.move_on_after(TELL_S_MAX):

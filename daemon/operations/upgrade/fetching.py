@@ -27,7 +27,7 @@ RETRY_S = 2.0
 
 
 class PackageFetcher:
-    """`run` it. It keeps one file at most."""
+    """Fetches upgrade packages while `run` is running. It keeps one file at most."""
 
     def __init__(self, agent: ImageAgent, images: ImageStore, state_folder: Path) -> None:
         self._agent = agent
@@ -38,18 +38,18 @@ class PackageFetcher:
         self._ask, self._asked = trio.open_memory_channel[FairwayPackage](0)
 
     def command(self, package: FairwayPackage) -> str:
-        """The shell command that upgrades this host and removes the file. Raises Refused until the file is here."""
+        """Returns the shell command that upgrades this host and removes the file. Raises Refused until fetched."""
         if package != self._held or not self._file.exists():
             with contextlib.suppress(trio.WouldBlock):
                 self._ask.send_nowait(package)
             raise Refused(self._problem or f"it is fetching {package.name}", Kind.NOT_POSSIBLE)
         program, file = str(Path(sys.executable).with_name("fairway-upgrade-host")), str(self._file)
         upgrade = shlex.join([program, file, f"--sha256={package.sha256}"])
-        # With the trap the shell waits at a deadline until the upgrade has gone back.
+        # At a deadline, the trap makes the shell wait until the upgrade has rolled back.
         return f"trap : TERM; {upgrade}; status=$?; rm -f {shlex.quote(file)}; exit $status"
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Fetches the requested packages until cancelled."""
         async for package in self._asked:
             self._held = None
             try:

@@ -1,6 +1,6 @@
-"""Whether a daemon is healthy after an upgrade: all works that worked before it. Pure.
+"""Decides whether a daemon is healthy after an upgrade: everything that worked before must still work. Pure.
 
-What did not work before is not asked for, or a host could not be upgraded to mend it.
+What was already broken is not required, or a host could not be upgraded to fix it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _WORDS = {
 
 
 def problem(before: Status | None, now: Status | None) -> str:
-    """In words; empty where it is healthy. None: the daemon does not answer."""
+    """Returns why the daemon is unhealthy, or "" if it is healthy. A status of None means that it did not answer."""
     if now is None:
         return "it does not answer"
     if now.phase == "starting":

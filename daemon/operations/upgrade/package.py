@@ -18,7 +18,7 @@ from proto.process import durable
 BUILD_IN_PACKAGE = "usr/lib/fairway/build"
 COMMAND_S_MAX = 300.0
 CHECK_S_MAX = 60.0
-SPARE_BYTES_MIN = 256 << 20  # the log of consensus is often on the same disk
+SPARE_BYTES_MIN = 256 << 20  # the Raft log is often on the same disk
 SAID_LINES_MAX = 3
 _NAME = re.compile(r"[0-9][0-9A-Za-z.+~-]{0,63}")
 
@@ -30,7 +30,7 @@ class Build:
 
 
 def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> str:
-    """What the command prints. `what`: how the message begins where it fails."""
+    """Runs the command and returns its output. `what` begins the error message if it fails."""
     try:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=seconds_max, check=False
@@ -65,7 +65,7 @@ def unpack(package: Path, sha256: str, versions: Versions) -> Build:
 
 
 def copy(unpacked: Path, versions: Versions) -> Build:
-    """Of the files that dpkg has installed. It replaces them at will, and a daemon loads modules while it runs."""
+    """Copies the build that dpkg has installed: dpkg may replace it at any time, and a daemon loads modules lazily."""
     build = _described(unpacked, versions)
     if build.folder.exists():
         return build
@@ -85,7 +85,7 @@ def _described(unpacked: Path, versions: Versions) -> Build:
 
 
 def _place(unpacked: Path, versions: Versions) -> Build:
-    """The name of a build says what is in it, so one that is there already stays."""
+    """Moves the build into the versions folder. A name identifies the content, so an existing build is kept."""
     build = _described(unpacked, versions)
     if not build.folder.exists():
         # Other users than root cannot save bytecode, and each of their commands would start slowly.
@@ -97,7 +97,7 @@ def _place(unpacked: Path, versions: Versions) -> Build:
 
 
 def check(build: Build, daemon_arguments: list[str]) -> None:
-    """That the build loads on this host and takes its settings."""
+    """Checks that the build loads on this host and accepts its settings."""
     command = (str(build.folder / "bin/fairwayd"), *daemon_arguments, "--check")
     run("the new build does not run on this host", *command, seconds_max=CHECK_S_MAX)
 
@@ -113,7 +113,7 @@ def register(package: Path) -> None:
     """Has apt install the package whose build runs already: that brings its unit, manual and version number."""
     os.environ |= {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     with tempfile.TemporaryDirectory() as folder:
-        named = Path(folder, "fairway.deb")  # apt goes by the ending
+        named = Path(folder, "fairway.deb")  # apt needs the .deb extension
         shutil.copyfile(package, named)
         options = ("--yes", "--reinstall", "--allow-downgrades", "--no-remove", "--no-install-recommends")
         run("apt did not install the package", "apt-get", "-o", "DPkg::Lock::Timeout=120", "install", *options, named)

@@ -1,4 +1,4 @@
-"""The running fairwayd as an upgrade sees it. Whoever started it by packaging/start.sh starts it again when it ends."""
+"""Inspects and restarts fairwayd for an upgrade. Whatever runs packaging/start.sh starts it again when it exits."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ class Process:
 
 
 def _state_and_start(stat: str) -> tuple[str, str]:
-    """Fields 3 and 22 of proc_pid_stat(5)."""
+    """Returns the state and start time: fields 3 and 22 of proc_pid_stat(5)."""
     fields = stat.rpartition(")")[2].split()
     return fields[0], fields[19]
 
 
 def last_started() -> Process | None:
-    """It may have ended."""
+    """Returns the most recently started daemon process, which may have ended."""
     try:
         stat, build, *arguments = STARTED.read_text().splitlines()
         return Process(int(stat.split()[0]), _state_and_start(stat)[1], Path(build), arguments)
@@ -54,18 +54,18 @@ def last_started() -> Process | None:
 
 
 def restart(process: Process, stop_s_max: float) -> None:
-    """Returns when it has ended. Not `systemctl restart`, which waits long for a daemon that hangs."""
+    """Stops the process so that it is restarted. Avoids `systemctl restart`, which waits long for a hung daemon."""
     with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(process.pid), "rb", buffering=0) as handle:
         for number, seconds_max in ((signal.SIGTERM, stop_s_max), (signal.SIGKILL, KILL_S_MAX)):
             if process.alive():
                 signal.pidfd_send_signal(handle.fileno(), number)
                 select.select([handle], [], [], seconds_max)
-    if booted():  # after one exit status systemd does not by itself
+    if booted():  # systemd does not restart it after one particular exit status
         run("fairwayd cannot be started", "systemctl", "start", "--no-block", "fairwayd.service")
 
 
 def socket_of(process: Process) -> Path:
-    """Reads only the one setting: the others may be those of another version."""
+    """Returns the daemon's socket path. Reads only that setting, since the others may belong to another version."""
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--config", type=Path, default=DEFAULT_PATH)
     try:
@@ -76,7 +76,7 @@ def socket_of(process: Process) -> Path:
 
 
 def status(socket: Path) -> control_pb2.LocalStatusReply | None:
-    """None where no daemon answers."""
+    """Returns the daemon's status, or None if no daemon answers."""
     with grpc.insecure_channel(f"unix:{socket}", [("grpc.use_local_subchannel_pool", 1)]) as channel:
         try:
             return control_pb2_grpc.LocalStub(channel).Status(control_pb2.LocalStatusRequest(), timeout=ANSWER_S_MAX)

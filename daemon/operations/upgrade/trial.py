@@ -1,4 +1,4 @@
-"""Restarts fairwayd with another build, and goes back where that does not become healthy."""
+"""Restarts fairwayd with another build, and rolls back if that does not become healthy."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from daemon.operations.upgrade.versions import NotUpgraded, Versions
 from proto.control_pb2 import LocalStatusReply
 
 HEALTHY_S_MAX = 30.0  # from the end of one daemon until the next is healthy
-STEADY_S = 5.0  # for so long it must stay so
-SETTLE_S_MAX = 10.0  # for the daemon before, which may just be finding a new leader
+STEADY_S = 5.0  # how long it must stay healthy
+SETTLE_S_MAX = 10.0  # for the old daemon, which may just be finding a new leader
 STOP_S_MAX = 20.0
 FAILED_STOP_S_MAX = 3.0
 POLL_INTERVAL_S = 0.2
@@ -22,17 +22,17 @@ ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class NotBack(NotUpgraded):
-    """The build before is not healthy either."""
+    """Signals that the rollback failed: the previous build is not healthy either."""
 
 
 def say(line: str) -> None:
-    """A reader that has gone must not end an upgrade half-way."""
+    """Prints a line and ignores errors, so that a closed pipe does not end an upgrade halfway."""
     with contextlib.suppress(OSError):
         os.write(1, f"{line}\n".encode(errors="replace"))
 
 
 def switch(versions: Versions, build: package.Build, running: service.Process) -> None:
-    """Raises NotUpgraded: the build before runs, still or again; NotBack."""
+    """Restarts fairwayd with the build. Raises NotUpgraded if the old one still or again runs, else NotBack."""
     socket = service.socket_of(running)
     package.check(build, running.arguments)
     before = _settled(socket)
@@ -46,7 +46,7 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
         try:
             _start(versions, build.folder, socket, before, STOP_S_MAX, STEADY_S)
         finally:
-            for number in ENDING_SIGNALS:  # what follows is brought to its end
+            for number in ENDING_SIGNALS:  # what follows must not be interrupted
                 signal.signal(number, signal.SIG_IGN)
         versions.accept()
     except (NotUpgraded, OSError) as error:
@@ -70,7 +70,7 @@ def _settled(socket: Path) -> LocalStatusReply | None:
 def _start(
     versions: Versions, build: Path, socket: Path, before: LocalStatusReply | None, stop_s_max: float, steady_s: float
 ) -> None:
-    """Returns when one process of this build has been healthy for `steady_s`."""
+    """Starts the build, and returns when one of its processes has been healthy for `steady_s`."""
     last = service.last_started()
     versions.try_out(build)
     if last is not None:

@@ -1,7 +1,7 @@
-"""The builds of Fairway on this host, side by side, and the link that says which one runs.
+"""Manages the builds of Fairway on this host, and the link that selects which one runs.
 
-packaging/start.sh starts `current`, or `trial` while an upgrade holds the lock. So whatever ends an upgrade before its
-last step, a power cut included, leaves a host that starts the build which it had before.
+packaging/start.sh starts `current`, or `trial` while an upgrade holds the lock. So whatever ends an upgrade before
+its last step, a power cut included, leaves a host that starts its previous build.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from pathlib import Path
 from proto.process import durable
 
 FOLDER = Path("/var/lib/fairway-versions")
-LOCK_S_MAX = 2.0  # who only looks at the lock has it for a moment
+LOCK_S_MAX = 2.0  # a process that only tests the lock holds it briefly
 _LOCK_POLL_S = 0.02
 
 
 class NotUpgraded(Exception):
-    """The message says why, for people."""
+    """Signals a failed upgrade, with a message for the operator."""
 
 
 class Versions:
@@ -34,7 +34,7 @@ class Versions:
         return self._current.resolve() if self._current.exists() else None
 
     def on_trial(self) -> bool:
-        """Whether an upgrade is trying a build, or going back from one."""
+        """Returns whether an upgrade is trying a build, or rolling back from one."""
         try:
             with self._lock.open() as lock:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -46,7 +46,7 @@ class Versions:
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Raises NotUpgraded while another upgrade runs."""
+        """Holds the upgrade lock. Raises NotUpgraded while another upgrade runs."""
         self.folder.mkdir(exist_ok=True)
         deadline_s = time.monotonic() + LOCK_S_MAX
         with os.fdopen(os.open(self._lock, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
@@ -65,16 +65,16 @@ class Versions:
                 self._trial.unlink(missing_ok=True)
 
     def try_out(self, build: Path) -> None:
-        """The next fairwayd is of this build."""
+        """Makes the next fairwayd start with this build."""
         self._trial.unlink(missing_ok=True)
         self._trial.symlink_to(build)
 
     def accept(self) -> None:
-        """The build on trial is the current one, also after a power cut."""
+        """Makes the trial build the current one, durably."""
         durable.rename(self._trial, self._current)
 
     def keep_only(self, builds: Collection[Path | None]) -> None:
-        """Removes all others but the current one."""
+        """Removes all builds except these and the current one."""
         for entry in list(self.folder.iterdir()):
             if entry.is_dir() and not entry.is_symlink() and entry.resolve() not in (*builds, self.current()):
                 # Half a build must not have the name of a whole one.

@@ -1,1 +1,1 @@
-"""Backups, and the ways out of a disaster: restore, recover."""
+"""Backs up the cluster's state, and restores or recovers it after a disaster."""

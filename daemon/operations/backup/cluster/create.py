@@ -1,4 +1,4 @@
-"""A backup of this host's store: the header, the sealed cluster key, and the bytes a piece at a time."""
+"""Streams a backup of this host's store: the header, the sealed cluster key, and the data in chunks."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from raft.member import Member
 async def backup_pieces(
     member: Member, identity: Identity, archives: FileArchives, seal: BackupSeal, key: bytes, now_unix_ms: int
 ) -> AsyncGenerator[bytes, None]:
-    """The bytes of a backup of `member.store` as it is now; `key` seals the cluster key. Raises Refused.
+    """Yields a backup of `member.store` as it is now; `key` seals the cluster key. Raises Refused.
 
-    Every piece is made in another thread: compressing would hold up the daemon.
+    The chunks are made in another thread, because compression would block the daemon.
     """
     if identity.cluster_key is None:
         raise Refused("this host has no cluster key, so it can make no backup: only voters can", Kind.NOT_POSSIBLE)

@@ -1,4 +1,4 @@
-"""A restore on a host of the backup's cluster: it stays the node that it was, though a restore makes a new one."""
+"""Lets a host of the backup's cluster keep its name, labels and permissions, though a restore creates a new node."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from raft.transaction import TransactionBuilder
 
 @dataclass(frozen=True)
 class Place:
-    """What the backup has of this host."""
+    """Holds what the backup records about this host."""
 
     permissions: list[Permission]
 
 
 def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, cluster_id: str) -> Place | None:
-    """Also gives the request the host's name and labels. `cluster_id`: empty if it is not known. Blocking.
-    Raises Refused."""
+    """Returns the backup's record of this host, if any, and adds the host's name and labels to the request.
+    `cluster_id` is empty if unknown. Blocking. Raises Refused."""
     request.node_name = request.node_name or name
     store = Store()
     with contextlib.suppress(BackupBroken):  # the restore itself says so
@@ -49,7 +49,7 @@ def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, clu
 
 
 def return_to(place: Place, store: Store, node_id: str, now_unix_ms: int) -> None:
-    """Changes the restored `store`, which is not on disk yet. Raises Refused."""
+    """Gives the node its former permissions in the restored `store`, which is not on disk yet. Raises Refused."""
     cluster = deepcopy(cluster_of(store))
     for permission in map(deepcopy, place.permissions):
         permission.node_id = node_id

@@ -1,4 +1,4 @@
-"""The scheduled backups of this voter, as metrics."""
+"""Exposes this voter's scheduled backups as metrics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from daemon.operations.backup.cluster.schedule import ScheduledBackups
 
 
 def backup_metrics(backups: ScheduledBackups, config: BackupConfig) -> Iterator[Family]:
-    """Without samples where none are configured."""
+    """Yields the metric families, which have no samples if no backups are configured."""
     newest_s = None if backups.newest_unix_ms is None else backups.newest_unix_ms / 1000
     for name, help, value in (
         ("last_success_timestamp_seconds", "Unix time of this voter's newest scheduled backup; 0: none.", newest_s),

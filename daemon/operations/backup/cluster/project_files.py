@@ -1,4 +1,4 @@
-"""Files of projects in a backup: the state only names them by digest, and no other place has them after a disaster."""
+"""Includes project files in backups: the state holds only their digests, and a disaster may leave no other copy."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ PIECE_BYTES = 256 << 10
 
 
 def wanted_files(store: Store) -> dict[str, str]:
-    """Digest -> name, of all files that services, their earlier revisions and tasks mount."""
+    """Returns digest -> name for all project files that services, their earlier revisions and tasks mount."""
     used = {digest for _, digest in images_in_use(store)}
     images = (image for image in store.table(objects.Image) if is_project_files(image.meta.name))
     return {image.manifest_digest: image.meta.name for image in images if image.manifest_digest in used}
 
 
 class FileArchives:
-    """Of one host."""
+    """Exports and imports this host's project files as archives."""
 
     def __init__(self, agent: ImageAgent, images: ImageStore, folder: Path) -> None:
         self._agent = agent
         self._images = images
-        self._folder = folder  # for what is on its way
+        self._folder = folder  # for temporary files
 
     @contextlib.asynccontextmanager
     async def written(self, wanted: Mapping[str, str]) -> AsyncIterator[dict[str, Path]]:
-        """Name -> archive, while this lasts. What no host has any more is left out, and logged."""
+        """Yields name -> path of a temporary archive. Files that no host has any more are logged and left out."""
         await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
         with tempfile.TemporaryDirectory(dir=self._folder, prefix="backup-") as folder:
             found: dict[str, Path] = {}
@@ -70,7 +70,7 @@ class FileArchives:
             file.write(tail)
 
     async def load(self, backup: BinaryIO) -> None:
-        """Takes all archives out of a backup that has been verified. Raises RuntimeFailure, OSError."""
+        """Loads all archives from a backup that has been verified. Raises RuntimeFailure, OSError."""
         await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
         with tempfile.TemporaryDirectory(dir=self._folder, prefix="restore-") as folder:
             for path in await trio.to_thread.run_sync(_taken_out, backup, Path(folder)):
@@ -79,7 +79,7 @@ class FileArchives:
 
 
 def pieces_of(archives: Mapping[str, Path]) -> Iterator[tuple[str, bytes]]:
-    """As `raft.backup.backup_of` takes them."""
+    """Yields the archives in chunks, in the form that `raft.backup.backup_of` takes."""
     for name, path in archives.items():
         with path.open("rb") as file:
             first = name

@@ -1,4 +1,4 @@
-"""A voter that survived the loss of a majority goes on alone: first the plan, then the deed."""
+"""Plans and performs the recovery in which a voter that survived the loss of a majority becomes the only voter."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ASK_TIMEOUT_S = 2.0
 
 @dataclass(frozen=True)
 class Survivor:
-    """What is needed to go on alone, once the member has stopped."""
+    """Holds what is needed to continue as the only voter once the Raft member has stopped."""
 
     folder: Path
     me: Peer
@@ -38,9 +38,9 @@ class Survivor:
     now_unix_ms: int
 
     def go_on_alone(self, last_index: int) -> None:
-        """Keeps a copy, then makes this member the only voter. `last_index`: of the plan that was agreed to.
+        """Copies the old state, then makes this member the only voter. `last_index` is that of the confirmed plan.
 
-        Raises Refused where the log has grown since: it heard of something. MemberFault, OSError.
+        Raises Refused if the log has grown since the plan was made; also MemberFault, OSError.
         """
         stored = read_member(self.folder)
         if last_index not in (0, stored.last_index):
@@ -55,7 +55,7 @@ class Survivor:
 
 
 def survivor(context: VoterContext, now_unix_ms: int) -> Survivor:
-    """This host as it would go on."""
+    """Returns the Survivor for this host."""
     state_folder = context.config.host.state_folder
     settings = context.member.settings
     me = Peer(settings.node_id, settings.advertise_address or settings.listen_address, settings.port)
@@ -63,7 +63,7 @@ def survivor(context: VoterContext, now_unix_ms: int) -> Survivor:
 
 
 async def plan_recovery(context: VoterContext, view: HostView) -> control.DisasterPlan:
-    """Reads this member's state and asks the other voters. Raises Refused where it must not go on alone."""
+    """Reads this member's state and queries the other voters. Raises Refused if it must not become the only voter."""
     status = context.member.status()
     try:
         stored = await trio.to_thread.run_sync(read_member, context.config.host.state_folder / "raft")
@@ -88,7 +88,7 @@ def _has_new_log(node_id: str, answer: host.RaftMember) -> bool:
 
 
 def _plan_of_remains(stored: StoredMember, damage: str) -> control.DisasterPlan:
-    """Of the only voter, whose last writes are gone (raft/progress_mark.py)."""
+    """Returns the plan for a sole voter that has lost its last writes (raft/progress_mark.py)."""
     return control.DisasterPlan(
         revision=stored.store.revision,
         last_index=stored.last_index,

@@ -1,4 +1,4 @@
-"""What restore and recover keep and lose, in sentences, before anything is changed. Pure."""
+"""Describes what a restore or recovery keeps and loses, before anything is changed. Pure."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def restore_plan(
     from_target: bool = False,
     rehearsal: bool = False,
 ) -> control.DisasterPlan:
-    """`store` is the backup's, without the nodes that are `replaced` by `node` and not yet with `node`."""
+    """Describes a restore. `store` is the backup's, after `replaced` were removed and before `node` is added."""
     replaced_names = sorted(other.meta.name for other in replaced)
     others = sorted(other.meta.name for other in store.table(objects.Node))
     plan = control.DisasterPlan(revision=header.revision, dropped_nodes=replaced_names, rehearsal=rehearsal)
@@ -94,7 +94,7 @@ def _add_rehearsal(plan: control.DisasterPlan, others: list[str]) -> None:
 
 
 def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objects.Volume:
-    """A volume of a backup, whose host is now `node_id`. Its data may be anywhere by now, and newer."""
+    """Returns a backup's volume, assigned to `node_id` and marked for a search: its data may have moved or changed."""
     after = deepcopy(volume)
     after.ClearField("restore")  # repeating it would discard all that was written since
     if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and not is_lost(volume):
@@ -106,8 +106,12 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
 
 
 def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
-    """A volume or target of a restored cluster. Its retention leaves all earlier snapshots alone: the cluster that made
-    them may still exist, as in a drill. After a restore from a target, no volume starts empty unasked."""
+    """Returns a restored volume or target with a new snapshot series, so that retention spares all earlier
+    snapshots.
+
+    The cluster that made them may still exist, as in a drill. After a restore from a target, no volume starts empty
+    unless an operator asks for that.
+    """
     after = deepcopy(subject)
     if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
         status = status_of(after)
@@ -123,9 +127,10 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
 def recover_plan(
     stored: StoredMember, own_id: str, answers: Mapping[str, host.RaftMember], heard_ms: int
 ) -> control.DisasterPlan:
-    """`answers`: the other voters that could be asked; `heard_ms`: since a leader was heard, -1: never.
+    """Describes a recovery. `answers` are from the reachable voters; `heard_ms` is the time since a leader was
+    heard, or -1 for never.
 
-    Raises Refused (NOT_POSSIBLE) where enough voters are up for a majority, or where another survivor has more.
+    Raises Refused (NOT_POSSIBLE) if a majority of voters is up, or this host is no voter or already the only one.
     """
     voters = {peer.node_id for peer in stored.membership}
     nodes = {node.meta.id: node for node in stored.store.table(objects.Node)}

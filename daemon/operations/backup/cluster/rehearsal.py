@@ -1,6 +1,6 @@
-"""What a restore changes in a cluster that begins or ends as a rehearsal. Pure.
+"""Plans the changes to a restored cluster when a rehearsal begins or ends. Pure.
 
-The loops that act outside the cluster each ask `is_rehearsal`. This module changes only what a backup carries over.
+Each loop that acts outside the cluster checks `is_rehearsal`. This module changes only what a backup carries over.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ HISTORIES_MAX = 64
 
 
 def begin_history(draft: Draft, rehearsal: bool) -> None:
-    """Of every restore. A plain one keeps the feature level, so that the hosts of the backup can join again."""
+    """Starts a new history on every restore. A plain restore keeps the feature level, so that old hosts can rejoin."""
     cluster = draft.edit(cluster_of(draft.store))
     cluster.histories[:] = [*cluster.histories, draft.new_id()][-HISTORIES_MAX:]
     if rehearsal:
@@ -54,7 +54,7 @@ def _set_rehearsal(draft: Draft, rehearsal: bool) -> None:
 
 
 def _stop_runs(draft: Draft) -> None:
-    """The original finishes the runs of schedules and of `fairway run` that were under way."""
+    """Stops the scheduled and `fairway run` jobs that were in progress, since the original cluster finishes them."""
     for service in draft.store.table(objects.Service):
         if job_runs.going(service) and (service.spec.HasField("schedule") or service.spec.job.once):
             for run in job_runs.going(draft.edit(service)):
@@ -62,8 +62,8 @@ def _stop_runs(draft: Draft) -> None:
 
 
 def _end_claims(draft: Draft) -> None:
-    """No host of the original writes to the data of a rehearsal, so its leases need not run out. The host of a CSI
-    volume counts as removed for good: one that joined with the same key would attach the original's disk."""
+    """Expires volume leases at once, since no host of the original cluster writes to a rehearsal's data. The host of
+    a CSI volume counts as permanently removed: one that joined with the same key would attach the original's disk."""
     for volume in draft.store.table(objects.Volume):
         if is_leased(volume):
             draft.edit(volume).claim.state = Claim.STATE_EXPIRED

@@ -1,4 +1,4 @@
-"""From a backup to a cluster of which this host is the only voter. Nothing is on disk before `write`."""
+"""Builds a cluster from a backup, with this host as its only voter. Nothing is on disk before `write`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ ACTOR = "local/restore"
 
 @dataclass(frozen=True)
 class Restored:
-    """A cluster as it was in the backup, with this host in it; `write` makes it this host's."""
+    """Holds the backup's cluster with this host added; `write` installs it on this host."""
 
     config: Config
     identity: Identity
@@ -66,7 +66,7 @@ class Restored:
     now_unix_ms: int
 
     def write(self) -> None:
-        """State first, then the identity whose last file makes the host a member. MemberFault, OSError."""
+        """Writes the state, then the identity, whose last file makes the host a member. Raises MemberFault, OSError."""
         membership = self.identity.membership
         me = Peer(membership.node_id, membership.address, self.config.raft.port)
         folder = self.config.host.state_folder / "raft"
@@ -88,8 +88,10 @@ def restored(
     sockets: Sockets,
     origin: Origin = OF_A_FILE,
 ) -> Restored:
-    """Reads, checks and plans everything. Raises Refused: a damaged file, a wrong passphrase, a setting that
-    cannot work; IdentityBroken; OSError. Only this host's own key may be new on disk."""
+    """Reads and checks the backup, and plans the restore. It writes nothing to disk except this host's own key.
+
+    Raises Refused (damaged file, wrong passphrase, invalid setting), IdentityBroken, OSError.
+    """
     name = request.node_name or config.host.name or node_name_from_hostname(description.hostname)
     problem = node_name_error(name) or labels_error(request.labels)
     if problem is not None:
@@ -147,8 +149,8 @@ def restored(
 
 
 def _take_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
-    """In a stretched cluster, the host is in the zone of the node whose name it has, and at that node's private address
-    it has its public one too, unless the original still needs that."""
+    """Sets the host's public address and zone. In a stretched cluster it inherits the zone of the node with its name
+    and, if it has that node's private address, also the public one, unless the original cluster still needs that."""
     rules.set_public_address(node, public_address)
     if not is_stretched(cluster_of(store)):
         return
@@ -160,7 +162,7 @@ def _take_site(store: Store, node: objects.Node, public_address: str, rehearsal:
 
 
 def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[objects.Node]:
-    """Removes the nodes whose name, address or key this host has now: it stands in their place."""
+    """Removes and returns the nodes that this host replaces: those with its name, address or key."""
     at_address = rules.same_address(store, node, node.address)
     replaced = [
         other
@@ -170,7 +172,7 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
     if replaced:  # the volumes of a global service are named after the ordinal
         node.network.ordinal = min(replaced, key=lambda other: other.meta.name != node.meta.name).network.ordinal
     _remove_nodes(store, replaced, now_unix_ms)
-    for other in list(store.table(objects.Node)):  # nobody but this host votes, and nobody has been heard
+    for other in list(store.table(objects.Node)):  # only this host votes; no other has reported yet
         changed = deepcopy(other)
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
@@ -189,14 +191,14 @@ def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:
 
 
 def _return_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
-    """The other voters may have a key from a later rotation, which does not open this state."""
+    """Wraps the backup's cluster key for each voter, which may hold a later key that cannot open this state."""
     for node in [deepcopy(node) for node in store.table(objects.Node) if node.public_key]:
         node.wrapped_cluster_key = wrap(cluster_key, node)
         _apply(store, TransactionBuilder().update(node), now_unix_ms)
 
 
 def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
-    """What was ready when the backup was made is not, until its host says so again."""
+    """Marks the tasks that were ready in the backup as not ready, until their hosts report again."""
     for task in [task for task in store.table(objects.Task) if task.status.ready]:
         changed = deepcopy(task)
         changed.status.ready = False

@@ -1,7 +1,7 @@
-"""Scheduled backups: each voter whose configuration says so writes its own, and keeps the newest few.
+"""Writes scheduled backups: each voter that is configured for them writes its own and keeps the newest few.
 
-A voter writes what it has applied, which trails the leader by an instant; without a majority it writes none,
-for what it holds may be long out of date.
+A voter writes the state that it has applied, which trails the leader slightly. Without a quorum it writes no backup,
+because its state may be long out of date.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PASSPHRASE_FILE_BYTES_MAX = 65_536
 
 
 class ScheduledBackups:
-    """`problem` says why the newest try failed; empty while all is well."""
+    """Writes this voter's scheduled backups. `problem` is the error of the last attempt, or empty."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class ScheduledBackups:
         self._now_unix_ms = now_unix_ms
 
     def trouble(self) -> str:
-        """Why the backups are not being made: a try failed, or hangs, as on a network file system."""
+        """Returns why no backups are being made: an attempt failed, or hangs, as on a network file system."""
         if self._config.folder and clock.monotonic_s() - self._polled_s > STALLED_S:
             return f"the scheduled backup to {self._folder} has not finished for {STALLED_S / 60:.0f} minutes"
         return self.problem
@@ -78,7 +78,7 @@ class ScheduledBackups:
             await trio.sleep(min(wait_s, POLL_INTERVAL_S_MAX))
 
     async def _step(self) -> float:
-        """Seconds until the next look."""
+        """Writes a backup if one is due, removes old ones, and returns the seconds until the next poll."""
         if not self._member.status().quorum:
             return 1.0
         if not is_real(self._member.store):  # the folder may be the original's

@@ -1,4 +1,4 @@
-"""When the next scheduled backup is due, what it is called, and which old ones go. Pure."""
+"""Decides when the next scheduled backup is due, what it is called, and which old ones to remove. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MOMENT = "%Y%m%dT%H%M%S"
 
 @dataclass(frozen=True)
 class Step:
-    """What to do now: whether a backup is due, else in how many milliseconds; files to remove."""
+    """Says whether a backup is due, how long to wait otherwise, and which files to remove."""
 
     due: bool
     wait_ms: int
@@ -24,13 +24,14 @@ class Step:
 
 
 def file_name(cluster_name: str, now_unix_ms: int, revision: int) -> str:
-    """Sorts by time for one cluster: prod-20260131T120000Z-r1234.fairway-backup."""
+    """Returns a name that sorts by time within one cluster: prod-20260131T120000Z-r1234.fairway-backup."""
     moment = time.strftime(_MOMENT, time.gmtime(now_unix_ms / 1000))
     return f"{cluster_name}-{moment}Z-r{revision}{SUFFIX}"
 
 
 def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int, keep: int) -> Step:
-    """`names`: files of the folder; what is not a backup of this cluster by its name is never touched.
+    """Returns the next step, given the folder's file `names`. Files not named like this cluster's backups are
+    ignored.
 
     A clock that went back does not stop backups: those from the future are neither counted nor removed.
     """

@@ -1,4 +1,4 @@
-"""The password and the keys that a backup target keeps sealed."""
+"""Reads and sets the sealed passwords and keys of a backup target."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from spec.volumes.backups import location_of
 
 
 class Origin(NamedTuple):
-    """Of a state that is restored from a repository."""
+    """Identifies the repository that a state is restored from."""
 
-    series: str = ""  # of its snapshot, which tells its target
+    series: str = ""  # of its snapshot; identifies its target
     hosts: BackupAccess | None = None  # for the password that was given, which may be newer than the state
 
 
@@ -21,19 +21,19 @@ OF_A_FILE = Origin()
 
 
 def own_access(identity: Identity, target: BackupTarget) -> BackupAccess:
-    """With the operator's password. Raises Refused."""
+    """Returns the target's credentials with the operator's password. Raises Refused."""
     return BackupAccess.FromString(opened_field(identity, target, "sealed_access"))
 
 
 def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
-    """What a host gets for a run. Raises Refused."""
+    """Returns the credentials that a host gets for a run. Raises Refused."""
     access = own_access(identity, target)
     access.password, access.key_id = opened_field(identity, target, "sealed_host_password").decode(), target.host_key_id
     return access
 
 
 def set_access(identity: Identity, target: BackupTarget, own: BackupAccess, hosts: BackupAccess) -> None:
-    """Changes the target in place."""
+    """Seals the operator's and the hosts' credentials into the target, in place."""
     target.location, target.host_key_id = location_of(own.repository), hosts.key_id
     target.sealed_access, target.sealed_host_password = own.SerializeToString(), hosts.password.encode()
     seal_fields(identity, target)

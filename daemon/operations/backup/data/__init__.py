@@ -1,1 +1,1 @@
-"""Backups of volumes, images and the state to restic repositories, and restores from them."""
+"""Backs up volumes, images and the cluster's state to restic repositories, and restores them."""

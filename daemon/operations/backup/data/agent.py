@@ -1,4 +1,4 @@
-"""Backs up and restores the volumes of this host. A run goes on while the leader changes; its secrets end with it."""
+"""Backs up and restores this host's volumes. A run survives leader changes; its secrets are dropped when it ends."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ class _Run:
     ended: trio.Event = field(default_factory=trio.Event)
     result: BackupResult | None = None
     why_stopped: str = CANCELLED
-    known: bool = False  # the view has had it
+    known: bool = False  # it has appeared in the host's view
 
 
 async def _reach(repository: Repository, access: BackupAccess) -> None:
-    """Raises ResticFailure or OSError. A folder is checked without its password."""
+    """Checks that the repository is reachable (a folder without its password). Raises ResticFailure, OSError."""
     await (repository.check_folder() if is_folder(access.repository) else repository.identify())
 
 
 @dataclass
 class BackupAgent:
-    """`running`: the tasks whose containers run."""
+    """Runs the backup jobs that the leader sends. `running` returns the tasks whose containers are running."""
 
     host: Host
     hooks: Hooks
@@ -94,7 +94,7 @@ class BackupAgent:
         return messages.CheckBackupTargetReply()
 
     def changed(self) -> None:
-        """The view has. A backup must not hold up a move, for which tasks are stopped."""
+        """Cancels the runs that the new view rules out. A backup must not delay a move, for which tasks are stopped."""
         for run in (each for each in self._runs.values() if not each.ended.is_set()):
             volume = self.host.view.volume(run.job.volume_id)
             if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
@@ -104,7 +104,7 @@ class BackupAgent:
                 run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Executes queued runs until cancelled."""
         async with trio.open_nursery() as nursery:
             await self.hooks.begin(nursery, self.settled)
             async for run in self._waiting:
@@ -133,7 +133,7 @@ class BackupAgent:
             run.ended.set()
 
     async def _volume(self, job: BackupJob) -> Volume:
-        """Once this host knows of the run, so that it also knows what was decided with it."""
+        """Returns the volume once this host's view has the run, and thus all that was committed with it."""
         with trio.move_on_after(NEWS_S_MAX * 6):
             while True:
                 volume = self.host.view.volume(job.volume_id)

@@ -1,4 +1,4 @@
-"""How many backups, or restores, a host runs at once. No target and no tenant can take all places."""
+"""Limits how many backups, or restores, a host runs at once. No target or tenant can take all slots."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The leader's part: begins scheduled backups, and follows every run to its end.
+"""Starts scheduled backups on the leader, and follows every run to its end.
 
-Runs are stored, so the next leader goes on with them. Hosts get the secrets of a target only with a run.
+Runs are stored, so the next leader continues them. Hosts get the secrets of a target only with a run.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class BackupController:
         return self._progress.get(run_id)
 
     async def _commit(self, plan: Callable[[Draft], None]) -> int | None:
-        """Returns when the plan wants to run again."""
+        """Commits the plan and returns the Unix time in ms at which it wants to run again, if any."""
 
         def planned(draft: Draft) -> int | None:
             draft.boundary = self._boundary
@@ -129,7 +129,7 @@ class BackupController:
         return result
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
-        """With the operator's password, so that it fails once a recovery would."""
+        """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
         own = own_access(self._voter.identity, target)
         repository, labels = self._open(own), labels_of(self._voter.store, target)
         write = partial(self._state.write, repository, own.password, labels, target, progress)
@@ -183,7 +183,7 @@ class BackupController:
                 return state.result
 
     async def _format_log(self, volume: Volume, task: Task) -> str:
-        """A drill's service is removed with its log, so its host is asked for the cause."""
+        """Returns a hint about the task's log. A drill's log is removed with it, so its host is asked for the cause."""
         if not drills.is_drill(volume):
             return f"; see `fairway logs {task.app}/{task.service}`"
         job = self._job(volume)

@@ -54,7 +54,7 @@ class BackupMaker:
         return result
 
     async def _dump(self, work: Work, problems: list[str]) -> BackupResult:
-        """The files come second, so that they include all that the dump refers to."""
+        """Backs up the dump and then the files, so that they include everything that the dump refers to."""
         job, hooked = work.job, work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
@@ -118,7 +118,7 @@ class BackupMaker:
 
     @contextlib.asynccontextmanager
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
-        """Of a volume that is being visited. One that a crash has left is deleted like any point that nobody needs."""
+        """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
         role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=POINT)
         role.pinned.add(POINT)
         try:
@@ -138,14 +138,14 @@ def _has_snapshots(volume: Volume) -> bool:
 
 
 async def _store(work: Work, path: Path, labels: BackupSnapshot, dumped: list[str]) -> BackupResult:
-    """`dumped`: patterns of the files that a dump stands for."""
+    """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
     job, tell = work.job, enter_phase(work.progress, "copying")
     exclude = [*work.excluded(), *dumped]
     return await work.repository.back_up_folder(path, labels, job.time_zone, tell, exclude, job.reread)
 
 
 async def _read_back(work: Work, result: BackupResult) -> None:
-    """restic does not store data again that it believes to have. Changes `result` in place."""
+    """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
     enter_phase(work.progress, "reading the backup back")
     try:
         for each in filter(None, (result.snapshot.id, result.snapshot.files_id)):

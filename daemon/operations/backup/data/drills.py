@@ -1,4 +1,4 @@
-"""Drills: a staged restore into a scratch volume, for a one-off copy of the service that reaches nothing else. Pure."""
+"""Plans drills: staged restores into a scratch volume, for an isolated one-off copy of the service. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raft.store import Store
 from spec.volumes.backups import DUMP
 from spec.volumes.storage import IMAGE, full_name
 
-DRILLS_MAX = 2  # at once, that schedules begin
+DRILLS_MAX = 2  # concurrent drills started by schedules
 _NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
 _REACHING = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
@@ -65,13 +65,13 @@ def _plan_schedule(draft: Draft, volume: Volume) -> bool:
 
 
 def drill_of(store: Store, volume: Volume) -> BackupRun | None:
-    """That is under way."""
+    """Returns the volume's drill that is in progress, if any."""
     runs = (each.backup_status.run for each in store.table(Volume).where(is_drill))
     return next((each for each in runs if each.drill_of == volume.meta.id), None)
 
 
 def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
-    """Of its last good backup. One that is under way is joined. Raises Refused, and then has added nothing."""
+    """Starts a drill of the last good backup, or returns the one in progress. Raises Refused before any change."""
     store, snapshot, name = draft.store, volume.backup_status.good.snapshot, full_name(volume)
     require_level(store, RECOVERY_LEVEL, "drills")
     if (run := drill_of(store, volume)) is not None:
@@ -103,7 +103,7 @@ def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
 
 
 def _service_of(draft: Draft, volume: Volume) -> Service | None:
-    """The one that loads its dump, or has other commands for it, or writes to it."""
+    """Returns the service to drill: one that loads the dump, else one with other hooks, else preferably a writer."""
     hooked = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
 
     def rank(service: Service) -> tuple[bool, bool, bool, str]:
@@ -116,7 +116,7 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
 
 
 def _cut_off(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
-    """Without network, devices and reservations. Its other volumes are empty, and paths of the host read-only."""
+    """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
     own, targets = spec_for(service, volume), {each.target for each in mounts_of(store, service, volume)}
     spec = spec_once(ServiceSpec(resources=own.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
@@ -139,7 +139,7 @@ def _cut_off(store: Store, service: Service, volume: Volume, scratch: str) -> Se
 
 
 def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
-    """`scratch` is changed in place. `run` has its result."""
+    """Removes the drill's service and `scratch` (changed in place), and records the result that `run` holds."""
     for service, _ in users_of(draft, scratch):
         draft.edit(service).removing = True
     scratch.removing, scratch.backup_status.loading = True, False

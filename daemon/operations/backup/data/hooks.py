@@ -1,4 +1,4 @@
-"""The commands of a service around a backup, run in its tasks. Methods raise StorageFailure."""
+"""Runs a service's backup hooks in its tasks. Methods raise StorageFailure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
 
 
 class Hooks:
-    """`folder` has a file for each task whose `after` is yet to run, for a daemon that comes back."""
+    """Runs hooks. `folder` has a file for each task whose `after` is pending, so that a restarted daemon can run it."""
 
     _nursery: trio.Nursery
 
@@ -45,7 +45,7 @@ class Hooks:
 
     @contextlib.asynccontextmanager
     async def around(self, tasks: Sequence[Hooked], problems: list[str]) -> AsyncIterator[None]:
-        """`problems` gets the failures of `after`."""
+        """Runs the `before` and `after` hooks around the block, and appends failures of `after` to `problems`."""
         async with contextlib.AsyncExitStack() as stack:
             for task_id, hooks in sorted(tasks, key=lambda each: each[0]):
                 if hooks.HasField("before") or hooks.HasField("after"):
@@ -54,13 +54,13 @@ class Hooks:
 
     @contextlib.asynccontextmanager
     async def _around_one(self, task_id: str, hooks: BackupHooks, problems: list[str]) -> AsyncIterator[None]:
-        """One volume of a task at a time, or the `after` of one would undo the `before` of another."""
+        """Runs one task's hooks for one volume at a time, or the `after` of one would undo the `before` of another."""
         while task_id in self._busy:
             await self._busy[task_id].wait()
         done = self._busy[task_id] = trio.Event()
 
         async def finish() -> None:
-            """Outlasts a run that is cancelled, but not the daemon: the next one makes up for it."""
+            """Runs `after`, even if the run is cancelled. If the daemon stops first, the next one runs it."""
             try:
                 if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
                     problems.append(problem)
@@ -104,21 +104,21 @@ class Hooks:
         raise StorageFailure(f"the {name} command has not ended within {_time(seconds_max)}{advice}")
 
     async def check(self, task_id: str, hooks: BackupHooks, drill: bool) -> None:
-        """Of a task that has started on restored data."""
+        """Runs the check hooks in a task that has started on restored data."""
         if hooks.HasField("ready"):
             await self._within(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
         if drill and hooks.HasField("check"):
             await self._within(hooks.timeout_ms / 1000 or CHECK_S_MAX, "check", task_id, hooks.check, _LONGER)
 
     async def cause_in_log(self, task_id: str) -> str:
-        """Of a task that has ended; empty where its log cannot be read."""
+        """Returns the log line that best explains why a task ended, or "" if its log cannot be read."""
         with contextlib.suppress(RuntimeFailure, OSError):
             log = self._runtime.read_log(task_id, choice=LogChoice(tail_lines=LOG_LINES_MAX))
             return _cause(b"\n".join([line.text async for line in log]))
         return ""
 
     async def dump(self, task_id: str, hooks: BackupHooks, write: Write) -> None:
-        """The time that `write` takes does not count against the command."""
+        """Streams the dump command's output to `write`, whose time does not count against the timeout."""
         silence_s = hooks.timeout_ms / 1000 or DUMP_SILENCE_S_MAX
 
         async def timed(data: bytes) -> None:
@@ -132,7 +132,7 @@ class Hooks:
         raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_LONGER}")
 
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> None:
-        """The time in which `feed` has nothing to write does not count against the command."""
+        """Streams `feed` to the load command. Time spent waiting for `feed` does not count against the timeout."""
         stall_s = hooks.timeout_ms / 1000 or math.inf
 
         async def timed_feed(write: Write) -> None:
@@ -152,8 +152,8 @@ class Hooks:
     async def _run(
         self, name: str, task_id: str, hook: Hook, write: Write | None = None, feed: Feed | None = None
     ) -> None:
-        """`write` gets its standard output. `feed` writes its input; if that fails, the command is killed and never
-        sees an end of it."""
+        """Runs a hook, sending its standard output to `write`. `feed` writes its input; if that fails, the command
+        is killed and never sees end-of-file."""
         said, fed, sending, code = b"", feed is None, False, None
         failure: Exception | None = None
 
@@ -197,7 +197,7 @@ class Hooks:
                 code = await session.wait()
             except Exception as error:  # kept from the nursery, which would wrap it
                 failure = error
-            if code != 0 or sending:  # otherwise it may have taken all, and the end of `feed` tells
+            if code != 0 or sending:  # otherwise it may have read everything; `feed` will show that
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
@@ -212,7 +212,7 @@ def _time(seconds: float) -> str:
 
 
 def _cause(output: bytes) -> str:
-    """The first line that mentions an error, or else the last line. Clients of databases print the statement last."""
+    """Returns the first line that mentions an error, or else the last. Database clients print the statement last."""
     lines = [each.strip() for each in output.decode(errors="replace").strip().split("\n")]
     line = next(filter(_ERROR.search, lines), lines[-1])
     return "".join(each for each in line[:WORDS_CHARACTERS_MAX] if each.isprintable())

@@ -1,4 +1,4 @@
-"""What the leader tells a host about a run, and what it does for the host meanwhile. Pure; raises Refused."""
+"""Builds the job that the leader sends to a host, and plans the task restarts that it needs. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from storage.mount_plan import clean_subpath
 
 TIMEOUT_MS_MIN = 600_000  # of a command that sets none
 TIMEOUT_FACTOR = 3  # of the time that the last backup took
-LOAD_BYTES_PER_MS = 1000  # that a load is given time for, since it may build indexes without reading
+LOAD_BYTES_PER_MS = 1000  # assumed rate for a load's timeout; it may build indexes without reading
 
 
 def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
@@ -44,7 +44,7 @@ def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume
 
 
 def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHooks]]:
-    """The services whose commands are for this volume, with the commands of their recipes filled in."""
+    """Yields each service whose hooks apply to this volume, with its recipe's commands filled in."""
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(Draft(store, 0, str), volume):
         name, mounts = service.spec.backup.volume, mounts_of(store, service, volume)
@@ -58,8 +58,8 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
 
 
 def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
-    """In place of a dump. The service may have been stopped because its files are damaged, so a schedule does this only
-    once an operator has."""
+    """Returns whether to copy a stopped service's files instead of dumping. It may have been stopped because they
+    are damaged, so a schedule does this only after an operator has done so."""
     status = volume.backup_status
     asked = not status.run.scheduled or status.good.snapshot.kind == STOPPED
     stopped = is_scaled_away(store, service, volume) and not is_being_released(store, volume)
@@ -74,7 +74,7 @@ def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
 
 
 def job_of(store: Store, volume: Volume) -> BackupJob:
-    """For a host that has yet to accept the run; without the secrets of its target."""
+    """Returns the job for a host that has yet to accept the run, without the secrets of its target."""
     status, current = volume.backup_status, level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
@@ -96,7 +96,7 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
 
 
 def _usual_timeout_ms(volume: Volume) -> int:
-    """Commands that have taken long before may do so again."""
+    """Returns the default hook timeout, scaled by the last backup's duration or by the size of the restore."""
     status = volume.backup_status
     if status.run.HasField("restore"):
         return TIMEOUT_MS_MIN + (status.run.restore.dump_bytes or status.run.restore.bytes) // LOAD_BYTES_PER_MS
@@ -109,14 +109,14 @@ def _tasks_of(draft: Draft, volume: Volume) -> list[Task]:
 
 
 def restart_users(draft: Draft, volume: Volume, why: str) -> None:
-    """Also of a service that has given up, or waits between attempts: its data may be the cause."""
+    """Restarts the volume's tasks, even if their service has given up or is backing off: the data may be the cause."""
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
             stop_and_follow(draft, task, why)
 
 
 def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
-    """Tasks that mount the restored path, or one below it, still have what was there before."""
+    """Restarts the tasks that mount the restored path or one below it, since they still see the old files."""
     for task in filter(alive, _tasks_of(draft, volume)):
         service = draft.store.get(Service, task.service_id)
         mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
@@ -125,7 +125,7 @@ def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
 
 
 def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, restarts: int) -> None:
-    """The host has accepted the run, and has asked for so many restarts."""
+    """Records that the host has accepted the run, and restarts the tasks if its `restarts` count has grown."""
     volume = draft.store.get(Volume, volume_id)
     if volume is None or volume.backup_status.run.id != run_id:
         return
@@ -137,7 +137,7 @@ def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, resta
 
 
 def ended_staged_task(store: Store, volume: Volume) -> Task | None:
-    """One that has ended by itself on the data of a staged restore."""
+    """Returns a task that has ended by itself on the data of a staged restore, if any."""
     run = volume.backup_status.run
     for service, hooks in hooks_of(store, volume) if run.restarts else ():
         for task in store.table(Task).by("service", service.meta.id) if hooks.HasField("load") or not run.load else ():

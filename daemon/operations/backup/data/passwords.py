@@ -41,7 +41,7 @@ async def add_keys(open_repository: targets.Open, own: BackupAccess, hosts: Back
 
 
 def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None:
-    """Other targets get the new password with their next state. Raises Refused."""
+    """Stores the new keys and schedules state backups, which carry the password to other targets. Raises Refused."""
     target = draft.edit(find_target(draft.store, name))
     set_access(identity, target, keys.own, keys.hosts)
     target.old_key_ids[:] = sorted({*target.old_key_ids, *keys.ids})
@@ -54,13 +54,13 @@ def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None
 
 
 def has_old_keys(target: BackupTarget) -> bool:
-    """That are no longer needed."""
+    """Returns whether the target has old keys that are no longer needed."""
     covered = not target.HasField("policy") or target.status.good.snapshot.unix_ms >= target.rekeyed_unix_ms
     return bool(target.old_key_ids) and covered
 
 
 async def remove_old_keys(own: Repository, target: BackupTarget) -> None:
-    """`own`: opened with the operator's password. Raises ResticFailure, OSError."""
+    """Removes the old keys from `own`, which is opened with the operator's password. Raises ResticFailure, OSError."""
     in_use = {await own.key_id(), target.host_key_id}
     await own.unlock()
     for key_id in sorted({*target.old_key_ids}.intersection(await own.key_ids()) - in_use):

@@ -1,4 +1,4 @@
-"""When backups begin, and what their ends change. Pure."""
+"""Decides when backups start, and records their results. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from spec.problems import At, Findings
 from spec.volumes.backups import DUMP, check_policy
 from spec.volumes.storage import Can, full_name, volume_and_slots
 
-RUNS_MAX = 256  # at once, that schedules begin
+RUNS_MAX = 256  # concurrent runs started by schedules
 RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
 RETRY_MS_MIN, RETRY_MS_MAX = 120_000, 3_600_000
 STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
@@ -62,7 +62,7 @@ def find_subject(store: Store, subject_id: str) -> Subject | None:
 
 
 def why_no_data(volume: Volume) -> str:
-    """Why there is nothing to back up, to follow its name; empty where there is."""
+    """Returns why there is nothing to back up, as a phrase to follow the volume's name, or "" if there is data."""
     status = volume.backup_status
     if volume.removing:
         return "is being removed"
@@ -93,7 +93,7 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 
 
 def plan_schedules(draft: Draft) -> None:
-    """Begins the backups that are due. Moments that were missed are made up for once."""
+    """Starts the backups that are due. One backup makes up for any number of missed times."""
     store = draft.store
     runs = Counter(map(_share_of, running(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
@@ -154,7 +154,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.incomplete_ids[:] = [*status.incomplete_ids, result.snapshot.id][-INCOMPLETE_MAX:]
         status.retention_due = True
     if policy is not None and policy.target != run.target:
-        return  # a backup on the side says nothing of the regular ones
+        return  # a backup to another target does not affect the schedule
     following = _next_moment(subject, draft.now_unix_ms)
     if result.postponed:
         status.due_unix_ms = following if run.cancelled else status.due_unix_ms
@@ -177,7 +177,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
 
 
 def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
-    """Changes the volume in place."""
+    """Applies the result of a restore to the volume, in place."""
     status = volume.backup_status
     if run.drill_of:
         plan_drill_end(draft, volume, run)
@@ -205,8 +205,8 @@ def _compare_size(volume: Volume, run: BackupRun) -> None:
 
 
 def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
-    """Data are of little use without the app, the secrets and the images of their time. After a volume's first backup
-    to a target, every stored state must know where to find it."""
+    """Schedules a state backup, since data is of little use without the app, secrets and images of its time. After a
+    volume's first backup to a target, every stored state must know where to find it."""
     for target in draft.store.table(BackupTarget).where(is_scheduled):
         is_old = draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX
         if (first or (is_old and target.meta.name == name)) and not target.status.failure:
@@ -214,7 +214,7 @@ def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
 
 
 def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
-    """A volume; or those of all tasks, if it only stands for them."""
+    """Yields the volume itself, or its per-task volumes if it is only their template."""
     beside = store.table(Volume).by("app", (named.meta.tenant, named.app))
     slots = [each for each in volume_and_slots(named, beside) if each.meta.id != named.meta.id]
     unused = not named.node_id and not named.backup_status.awaited
@@ -222,7 +222,7 @@ def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
 
 
 def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
-    """A backup that is under way is joined. Raises Refused."""
+    """Starts or cancels the backups of a volume, or joins one that is in progress. Raises Refused."""
     reply = StartedBackups()
     if not request.cancel:
         refuse_in_rehearsal(draft.store, TARGET_WRITES)
@@ -258,7 +258,7 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
 
 
 def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:
-    """What the request leaves out stays as it is, or gets its default. Raises Refused."""
+    """Starts or stops backups of the state. Omitted settings keep their value or get the default. Raises Refused."""
     check_policy(request.policy, at := At(Findings()))
     if at.findings.problems:
         raise Refused("; ".join(map(str, at.findings.problems)))

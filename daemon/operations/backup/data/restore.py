@@ -40,7 +40,7 @@ TASK_S_MAX = 600.0  # until a task is ready, or has stopped
 
 @dataclass(frozen=True)
 class Restorer:
-    """`may_have`: whether a task may still have processes here."""
+    """Restores backups into volumes. `may_have` returns whether a task may still have processes on this host."""
 
     view: HostView
     imports: VolumeImports
@@ -115,7 +115,7 @@ class Restorer:
             del self.gate.stages[volume_id]
 
     async def _stop(self, work: Work, stage: Stage) -> None:
-        """Has the tasks of the volume replaced. Their successors wait until the stage has a folder."""
+        """Asks the leader to replace the volume's tasks. Their successors wait until the stage has a folder."""
         enter_phase(work.progress, "stopping the service")
         stage.folder = None
         work.progress.restarts += 1
@@ -164,7 +164,7 @@ class Restorer:
 
 
 def _serves(run: BackupRun, hooks: BackupHooks) -> bool:
-    """Whether the service with these commands takes part in the restore."""
+    """Returns whether the service with these hooks takes part in the restore."""
     return hooks.HasField("load") or not run.load
 
 
@@ -184,7 +184,7 @@ async def _unpack(work: Work, path: Path, exclude: list[str], only: str = "") ->
 
 
 async def _as_files(work: Work, path: Path) -> None:
-    """A dump becomes a file among the others."""
+    """Restores the backup as plain files; a dump becomes one file among the others."""
     fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
     if snapshot.kind == DUMP:
         await work.repository.restore(snapshot.id, fresh.parent, enter_phase(work.progress, "restoring the dump"))

@@ -1,4 +1,4 @@
-"""Which snapshot a restore takes, into which volume, and on which host. Pure; raises Refused."""
+"""Chooses the snapshot, the destination volume and the host for a restore. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ PATH_BYTES_MAX = 4096
 
 @dataclass(frozen=True)
 class Wanted:
-    """One volume to restore. `volume`: as it is stored, or only its name and tenant."""
+    """Describes one volume to restore. `volume` is the stored volume, or has only a name and a tenant."""
 
     volume: Volume
     snapshot: BackupSnapshot
@@ -54,8 +54,8 @@ class Wanted:
 def choose(
     snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
 ) -> BackupSnapshot:
-    """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made and that
-    is not known to be damaged."""
+    """Returns the snapshot to restore from `snapshots`, those of the volume's name, oldest first. The default is the
+    newest that the volume itself has made and that is not known to be damaged."""
     name = full_name(volume)
     if request.snapshot:
         found = [each for each in snapshots if each.id.startswith(request.snapshot)]
@@ -88,7 +88,7 @@ def choose(
 def wanted_of(
     snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
 ) -> Wanted:
-    """As `choose`, with what the operator must know of the backups that it passes over."""
+    """Returns the result of `choose`, with what the operator must know about the backups that it skips."""
     chosen = choose(snapshots, volume, target, request)
     if request.snapshot:
         return Wanted(volume, chosen)
@@ -115,19 +115,19 @@ def lacks_data(volume: Volume) -> bool:
 
 
 def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
-    """Its host was removed, and its lease has yet to run out."""
+    """Returns whether the volume's host was removed and its lease has yet to expire."""
     return bool(volume.node_id) and volume.node_id not in nodes and not volume.removing
 
 
 def waiting_volumes(store: Store) -> list[Volume]:
-    """Those that `restore --all` is for."""
+    """Returns the volumes that `restore --all` applies to."""
     nodes = store.table(Node).by_id()
     lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
     return sorted((each for each in lacking if not is_running(each)), key=full_name)
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
-    """Whether it is about to turn out if its data are lost. Right after `fairway restore`, no host is ready yet."""
+    """Returns whether it is still unknown if the data is lost. Right after `fairway restore`, no host is ready yet."""
     asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
     unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
     return not asked or unanswered or is_orphaned(volume, nodes)
@@ -168,7 +168,7 @@ def _scale_advice(service: Service, volume: Volume) -> str:
 
 
 def _check_loader(draft: Draft, volume: Volume) -> None:
-    """A service that is scaled to 0 may be about to start. One that runs with fewer tasks is not waited for."""
+    """Raises Refused if the loading service has too few tasks for this volume. One scaled to 0 may yet start."""
     for service, hooks in hooks_of(draft.store, volume):
         runs = service.spec.replicas and not follows_hosts(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
@@ -177,7 +177,7 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
 
 
 def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
-    """To be changed in place."""
+    """Returns the volume to restore into, new or existing, for the caller to change in place."""
     app, _, name = (other_name or full_name(source)).rpartition("/")
     tenant = source.meta.tenant
     if not app and draft.store.table(Volume).unique("name", (tenant, app, name)) is None:
@@ -256,7 +256,7 @@ def _begin(
 
 
 def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
-    """A global service has a volume for each host, and no task would ever mount that of a removed one."""
+    """Raises Refused for a global service's volume whose host was removed, since no task would ever mount it."""
     stem, _, slot = (name := full_name(volume)).rpartition(".")
     users = [service for service, _ in users_of(draft, volume)]
     hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
@@ -284,7 +284,7 @@ def _checked_path(draft: Draft, snapshot: BackupSnapshot, request: RestoreVolume
 def _is_staged(
     draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest, empty: bool, recipe: bool
 ) -> bool:
-    """A dump without the volume's other files must not replace them."""
+    """Returns whether to stage the restore. A dump without the volume's other files must not replace them."""
     if request.in_place and recipe:
         raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
     whole = empty or bool(snapshot.files_id)
@@ -295,7 +295,7 @@ def _is_staged(
 
 
 def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
-    """One on which its tasks can run: where their other volumes are, or else where the fewest volumes are."""
+    """Returns a host that can run its tasks: the one with their other volumes, else the one with the fewest."""
     users = [*users_of(draft, volume)]
     for _, together in users:
         for other in together:
@@ -314,7 +314,7 @@ def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
 
 
 def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
-    """Node ids, each with what speaks against it."""
+    """Yields the id of each node that cannot take the volume, with the reason."""
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(draft, volume):
         task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)

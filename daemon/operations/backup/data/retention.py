@@ -21,7 +21,7 @@ PRUNE_EVERY_MS = 86_400_000
 
 
 class Cleanup(NamedTuple):
-    """What retention has found of one series, and what it has removed of that."""
+    """Lists the snapshots that retention found in one series, and those that it removed."""
 
     subject: Subject
     series: list[BackupSnapshot]
@@ -33,7 +33,7 @@ def _is_due(subject: Subject) -> bool:
 
 
 def due_at(store: Store, target: BackupTarget) -> list[Subject]:
-    """Those that have new snapshots there, or a new `keep`."""
+    """Returns the volumes, and the target itself, that have new snapshots at the target or a new `keep`."""
 
     def target_of(volume: Volume) -> str:
         return volume.backup.target or volume.backup_status.last.target
@@ -49,7 +49,7 @@ def wants_prune(target: BackupTarget, now_unix_ms: int) -> bool:
 async def forget_expired(
     repository: Repository, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
 ) -> list[Cleanup]:
-    """Raises ResticFailure, OSError."""
+    """Removes the expired snapshots of the subjects. Raises ResticFailure, OSError."""
     own = [each for each in await repository.snapshots() if each.cluster_id == cluster_id]
     for subject in subjects:
         for each in own:
@@ -62,7 +62,7 @@ async def forget_expired(
 
 
 async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed: Sequence[BackupSnapshot]) -> None:
-    """Also the images that only these states have. `own`: all snapshots of this cluster."""
+    """Removes the snapshots, and the images that only they use. `own` lists all snapshots of this cluster."""
     ids = {each for snapshot in removed for each in (snapshot.id, snapshot.files_id) if each}
     if any(each.kind == STATE for each in removed):
         ids.update(_unused_images([each for each in own if each.id not in ids]))
@@ -72,7 +72,7 @@ async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed:
 
 
 def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
-    """Nothing is removed while the last good backup is missing from the repository, or has shrunk."""
+    """Selects the expired snapshots, or none while the last good backup is missing or has shrunk."""
     status, policy = status_of(subject), policy_of(subject)
     series = [each for each in own if each.series == series_of(subject)]
     annotate(series, status)
@@ -84,7 +84,7 @@ def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) 
 
 
 def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:
-    """One that is newer than every state may belong to a state that is being written."""
+    """Returns the ids of unused image snapshots, except those newer than every state: a new state may need them."""
     states = [each for each in kept if each.kind == STATE]
     used, newest = {digest for each in states for digest in each.images}, max((s.unix_ms for s in states), default=0)
     return [each.id for each in kept if each.kind == IMAGE and each.unix_ms < newest and used.isdisjoint(each.images)]
@@ -104,7 +104,7 @@ def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> 
 
 
 def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequence[BackupSnapshot]) -> None:
-    """The space is freed at once where backups fail, which may be for the lack of it."""
+    """Records a removal. If backups are failing, possibly for lack of space, a prune becomes due at once."""
     if not removed or (target := draft.store.get(BackupTarget, target_id)) is None:
         return
     draft.edit(target).unpruned = True
@@ -120,7 +120,7 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
 def chosen_for_removal(
     snapshots: Sequence[BackupSnapshot], ids: Sequence[str], subject: Subject
 ) -> list[BackupSnapshot]:
-    """`snapshots`: those of the subject, oldest first. Raises Refused."""
+    """Returns the snapshots that `ids` name among the subject's `snapshots` (oldest first). Raises Refused."""
     chosen = set[str]()
     for given in ids:
         found = [each.id for each in snapshots if each.id.startswith(given)]
@@ -139,7 +139,7 @@ def chosen_for_removal(
 
 
 def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> None:
-    """In place, as the last verification has found them."""
+    """Marks, in place, the snapshots that the last verification found damaged."""
     damaged = {*target.verification.damaged_ids}
     for each in snapshots:
         each.damaged = each.id[:ID_CHARACTERS] in damaged

@@ -29,7 +29,7 @@ Attempt = Callable[[], Awaitable[BackupResult]]
 
 
 def enter_phase(progress: BackupProgress, phase: str) -> Progress:
-    """Returns what reports the bytes of that phase."""
+    """Sets the phase, and returns a callback that reports its progress in bytes."""
 
     def tell(done_bytes: int, total_bytes: int) -> None:
         progress.bytes, progress.total_bytes = done_bytes, total_bytes

@@ -1,6 +1,6 @@
-"""The cluster's state in a repository: one snapshot with a backup file, and one for each image that was loaded.
+"""Writes and reads the cluster's state in a repository: one snapshot of a backup file, and one per loaded image.
 
-The file is encrypted once more, with the operator's password: hosts can read the repository, and must not get the
+The file is encrypted again with the operator's password: hosts can read the repository, and must not get the
 cluster's key.
 """
 
@@ -53,7 +53,7 @@ _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 @dataclass(frozen=True)
 class StateWriter:
-    """On the leader."""
+    """Backs up the cluster's state to a repository, on the leader."""
 
     voter: VoterContext
     archives: FileArchives
@@ -68,7 +68,7 @@ class StateWriter:
         target: BackupTarget,
         progress: BackupProgress,
     ) -> BackupResult:
-        """An image that no host has is left out, and the run fails although the state is stored."""
+        """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
         labels, zone, lacking = deepcopy(labels), target.policy.time_zone, []
         mark_damaged(snapshots := await repository.snapshots(), target)
         whole = (each for each in snapshots if each.kind == IMAGE and not each.damaged)
@@ -108,7 +108,7 @@ class StateWriter:
         await write(buffer.getvalue())
 
     async def _archive(self, digest: str, name: str, write: Write) -> None:
-        """An OCI layout, as `fairway image load` takes it."""
+        """Writes the image as an OCI layout, which `fairway image load` accepts."""
         manifest, _ = await self.images.documents(digest)
         document = json.loads(manifest)
         entry = {"mediaType": document.get("mediaType", _MANIFEST), "digest": digest, "size": len(manifest)}
@@ -127,7 +127,7 @@ class StateWriter:
 
 
 class StoredState:
-    """For a host without a cluster. `folder`: for what is on its way."""
+    """Fetches a state from a repository, for a host without a cluster. `folder` holds temporary files."""
 
     def __init__(self, open_repository: Open, access: BackupAccess, folder: Path) -> None:
         self._open = open_repository
@@ -162,7 +162,7 @@ class StoredState:
             return await trio.to_thread.run_sync(_decrypt, sealed, password, file)
 
     async def load_images(self, images: ImageStore, loaded: Callable[[], None]) -> list[str]:
-        """The cluster is restored by then. Returns what is left for the operator to do."""
+        """Loads the images after the cluster is restored. Returns the steps that are left for the operator."""
         steps = []
         for digest, snapshot_id in self._images.items():
             try:
@@ -179,7 +179,7 @@ class StoredState:
 
 
 async def check_state(repository: Repository, snapshot_id: str, password: str) -> None:
-    """That it can be read, and that the password opens it. Raises Refused, ResticFailure, OSError."""
+    """Checks that the state is readable and that the password opens it. Raises Refused, ResticFailure, OSError."""
     start = io.BytesIO()
 
     async def keep_start(data: bytes) -> None:

@@ -1,7 +1,7 @@
-"""Who may use a target at the same time, on the leader.
+"""Decides, on the leader, which operations may use a target at the same time.
 
-restic needs a repository for itself to remove data or keys, or to repair it. Backups and restores share it, and a
-verification reads beside them.
+restic needs exclusive access to remove data or keys, or to repair a repository. Backups and restores share it, and a
+verification reads alongside them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ POLL_S = 0.25
 
 
 class TargetLocks:
-    """Targets are given by name. `runs` returns the stored runs; `released` is called when a lock has become free."""
+    """Locks targets by name. `runs` returns the stored runs; `released` is called when a lock becomes free."""
 
     def __init__(self, runs: Callable[[], list[BackupRun]], released: Callable[[], None]) -> None:
         self.suspected: set[str] = set()  # of damage; no backup begins until they are verified
@@ -33,13 +33,13 @@ class TargetLocks:
         return name in self._reserved
 
     def holds_back(self, run: BackupRun) -> bool:
-        """A run that a host has accepted from an earlier leader goes on."""
+        """Returns whether the run must wait. One that a host accepted from an earlier leader continues."""
         suspected = run.target in self.suspected and not run.HasField("restore")
         return not run.node_id and (suspected or run.target in self._exclusive)
 
     @contextlib.contextmanager
     def admitted(self, run: BackupRun) -> Iterator[None]:
-        """For the length of a run that is no longer held back."""
+        """Marks a run that is no longer held back as active for the duration of the block."""
         self._admitted.add(run.id)
         try:
             yield
@@ -48,8 +48,8 @@ class TargetLocks:
 
     @contextlib.asynccontextmanager
     async def reserved(self, name: str, exclusive: bool, wait_s_max: float = math.inf) -> AsyncIterator[None]:
-        """For one verification, clean-up or change of keys at a time. `exclusive` also waits for a moment without runs,
-        and holds new ones back. Raises Refused."""
+        """Reserves the target for one verification, clean-up or key change. `exclusive` also waits until no run is
+        active, and holds new ones back. Raises Refused."""
 
         def is_free() -> bool:
             return name not in self._reserved and not (exclusive and any(run.target == name for run in self._runs()))
@@ -77,7 +77,7 @@ class TargetLocks:
 
 
 async def _wait(condition: Callable[[], bool], seconds_max: float) -> bool:
-    """No other task runs between the last test of the condition and the return."""
+    """Waits for the condition; returns False on timeout. No other task runs between the last test and the return."""
     until_s = trio.current_time() + seconds_max
     while not condition():
         if trio.current_time() >= until_s:

@@ -1,4 +1,4 @@
-"""The leader's care of targets: it verifies them, applies retention, frees space and removes old keys."""
+"""Maintains backup targets on the leader: verifies them, applies retention, frees space and removes old keys."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _Job = Callable[[BackupTarget], Awaitable[None]]
 
 
 class TargetMaintenance:
-    """Its tables are by the name of a target."""
+    """Runs the maintenance jobs of all targets. Its dictionaries and sets are keyed by target name."""
 
     def __init__(self, voter: VoterContext, open_repository: Open, locks: TargetLocks, commit: Commit) -> None:
         self._voter = voter
@@ -46,19 +46,19 @@ class TargetMaintenance:
         self._locks = locks
         self._commit = commit
         self._paused_until_s: dict[str, float] = {}  # clean-ups, after one has failed
-        self._packs: dict[str, set[str]] = {}  # when the repository was last known to have all that its index names
+        self._packs: dict[str, set[str]] = {}  # pack files when the repository was last known to be complete
         self._checking = defaultdict[str, trio.Lock](trio.Lock)
         self._written: set[str] = set()  # since their last verification began
 
     def begin_term(self) -> None:
-        """Another leader may have changed the repositories."""
+        """Drops cached state, since another leader may have changed the repositories."""
         self._paused_until_s.clear()
         self._packs.clear()
         targets = self._voter.store.table(BackupTarget)
         self._locks.suspected = {each.meta.name for each in targets if each.verification.damaged}
 
     def note_changed(self, name: str, is_empty: bool) -> None:
-        """Of a target that was created or replaced. An empty repository needs no check after its first backup."""
+        """Notes that a target was created or replaced. An empty repository needs no check after its first backup."""
         self._paused_until_s.pop(name, None)
         if is_empty:
             self._packs[name] = set()
@@ -75,7 +75,7 @@ class TargetMaintenance:
                 nursery.start_soon(self._run_job, partial(self._clean_up, cleanup), target, True)
 
     def _due_cleanup(self, target: BackupTarget) -> _Job | None:
-        """While a repository is damaged, no backup is removed: an older one may be the last that is whole."""
+        """Returns the due clean-up. A damaged repository keeps all backups: an old one may be the last intact."""
         if trio.current_time() < self._paused_until_s.get(target.meta.name, 0):
             return None
         if passwords.has_old_keys(target):
@@ -92,8 +92,8 @@ class TargetMaintenance:
         return self._open(host_access(self._voter.identity, target))
 
     async def check_backup(self, name: str, result: BackupResult) -> None:
-        """restic does not notice that files of a repository have disappeared, and a new backup relies on them. Changes
-        `result` in place. Files also disappear when somebody else prunes, which the check tells apart."""
+        """Checks the repository after a backup, which may rely on files whose loss restic does not notice. Changes
+        `result` in place. Files also disappear when somebody else prunes; the check tells the two cases apart."""
         target = find_target(self._voter.store, name)
         repository = self._repository(target)
         self._written.add(name)
@@ -110,7 +110,7 @@ class TargetMaintenance:
             result.snapshot.incomplete = True
 
     async def verify(self, name: str, all_data: bool, send: Send) -> None:
-        """Raises ResticFailure, OSError, Refused."""
+        """Verifies a target for an operator. Raises ResticFailure, OSError, Refused."""
         async with self._locks.reserved(name, exclusive=False):
             await self._verify(find_target(self._voter.store, name), all_data, send)
 
@@ -147,7 +147,7 @@ class TargetMaintenance:
             await self._commit(lambda draft: verification_plan.plan_recheck(draft, find_target(draft.store, name)))
 
     async def change_password(self, name: str, password: str, commit: Commit) -> None:
-        """`commit`: that of the operator's call. Raises ResticFailure, OSError, Refused."""
+        """Changes the password, using the `commit` of the operator's call. Raises ResticFailure, OSError, Refused."""
         identity = self._voter.identity
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
@@ -200,7 +200,7 @@ class TargetMaintenance:
 
 
 async def _problem_of(job: _Job, target: BackupTarget) -> str:
-    """Empty if the job succeeds."""
+    """Runs the job and returns its error message, or "" if it succeeds."""
 
     async def attempt() -> BackupResult:
         await job(target)

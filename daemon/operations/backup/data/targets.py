@@ -1,4 +1,4 @@
-"""Backup targets: making a repository ready, and storing a target."""
+"""Prepares the repositories of backup targets, and plans changes to stored targets."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ Open = Callable[[BackupAccess], Repository]
 
 
 def checked_access(access: BackupAccess) -> BackupAccess:
-    """Raises Refused."""
+    """Returns `access` if it is valid. Raises Refused."""
     if problems := [*access_problems(access)]:
         raise Refused("; ".join(problems))
     return access
 
 
 def _host_password(password: str, repository_id: str) -> str:
-    """The same each time, so that a repository does not collect keys: restic tries only 20."""
+    """Derives the hosts' password deterministically, so that keys do not pile up: restic tries only 20."""
     salt = f"fairway/hosts/{repository_id}".encode()
     return hashlib.scrypt(password.encode(), salt=salt, n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32).hex()
 
 
 def kept_host_password(identity: Identity, before: BackupTarget | None, access: BackupAccess) -> str:
-    """While place and password stay, so does that of hosts: the earlier repository may come back, as a swapped disk."""
+    """Returns the hosts' password if location and password are unchanged: a swapped disk's repository may return."""
     if before is None:
         return ""
     own = own_access(identity, before)
@@ -84,7 +84,7 @@ async def prepare(open_repository: Open, access: BackupAccess, kept: str = "") -
 async def derived_access(
     open_repository: Open, access: BackupAccess, repository_id: str, kept: str = ""
 ) -> BackupAccess:
-    """That of hosts, for the operator's. It has no `key_id` where the repository lacks that key."""
+    """Derives the hosts' credentials from the operator's. `key_id` is empty if the repository lacks that key."""
     hosts = deepcopy(access)
     hosts.password = kept or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
     hosts.key_id = ""
@@ -94,7 +94,7 @@ async def derived_access(
 
 
 def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget | None:
-    """The target that it replaces. Raises Refused."""
+    """Validates the request and returns the target that it replaces, if any. Raises Refused."""
     require_level(store, SITES_LEVEL, "backup targets")
     refuse_in_rehearsal(store, TARGET_WRITES)
     NAME.check(request.name or "?", at := At(Findings()))
@@ -115,8 +115,9 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
 def plan_set(
     draft: Draft, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess, is_empty: bool
 ) -> BackupTarget:
-    """The state is backed up at once, or a recovery would bring back the old settings. So are the volumes if the
-    repository is another one, and a verification then reports those that still lack a backup. Raises Refused."""
+    """Creates or replaces a target. The state is backed up at once, or a recovery would bring back the old settings.
+    So are the volumes if the repository has changed, and a verification then reports those without a backup. Raises
+    Refused."""
     if (before := check_request(draft.store, request)) is None:
         target = draft.create(BackupTarget(meta=Meta(id=draft.new_id(), name=request.name, format=1)))
     else:
@@ -145,7 +146,7 @@ def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
 
 
 def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
-    """Of a target whose repository has just been created."""
+    """Warns of the earlier backups that a newly created repository lacks."""
     if not (names := sorted(map(name_in_cluster, _backed_up_to(store, target)))):
         return []
     return [
@@ -164,7 +165,7 @@ def twin_warnings(store: Store, target: BackupTarget) -> list[str]:
 
 
 def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
-    """Of the volumes that name the target, and whose tenants may not use it."""
+    """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
     tenants = sorted({tenant_of(each) for each in store.table(Volume) if each.backup.target == name})
     cut_off = (each for each in tenants if not may_use(store, target, each))
@@ -172,7 +173,7 @@ def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
 
 
 def plan_remove(draft: Draft, name: str) -> None:
-    """The repository stays as it is. Raises Refused."""
+    """Removes the target and leaves its repository as it is. Raises Refused."""
     target = find_target(draft.store, name)
     users = [each for each in draft.store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
     if users:

@@ -31,9 +31,9 @@ THE_STATE = "the cluster's state"
 
 @dataclass
 class Verifier:
-    """One verification. `operators`, `hosts`: the repository with either password. Backups go on
-    meanwhile, until a repair calls `stop_backups`. `send` gets each finding of a verification that was asked for; it is
-    None for a scheduled one, which restores no samples."""
+    """Runs one verification. `operators` and `hosts` are the repository, opened with each password. Backups continue
+    until a repair calls `stop_backups`. `send` gets each finding of a requested verification; it is None for a
+    scheduled one, which restores no samples."""
 
     store: Store
     target: BackupTarget
@@ -78,13 +78,13 @@ class Verifier:
             await self.send(VerifyBackupsReply(subject=subject, message=message, failed=failed))
 
     async def _fail(self, subject: str, message: str) -> None:
-        """Of what raises an alert."""
+        """Records and reports a finding that raises an alert."""
         if len(self.found.failures) < FAILURES_MAX:
             self.found.failures.append(f"{subject}: {message}")
         await self._tell(subject, message, failed=True)
 
     async def _check(self, all_data: bool) -> None:
-        """Corrupt data that restic still relies on would be missed by a check of other data."""
+        """Checks a share of the data, or all of it while corruption is unrepaired, which a sample could miss."""
         before = self.target.verification
         share = f"{SAMPLE_PERCENT}%" if self.send is not None else f"{before.count % PARTS + 1}/{PARTS}"
         share = "100%" if all_data or before.unrepaired else share
@@ -138,8 +138,8 @@ class Verifier:
             await self._fail(in_tenant(volume, tenant) or THE_STATE, message)
 
     def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
-        """`backups`: of one volume or of the state, oldest first. A new backup may make the damaged ones whole, so
-        their removal is advised only after one, or where none can be made."""
+        """Returns advice on the damaged `backups` of one volume or the state (oldest first). A new backup may repair
+        them, so their removal is advised only after one, or if none can be made."""
         name, newest = self.target.meta.name, backups[-1]
         tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
         present = {(tenant_of(each), full_name(each)) for each in self.store.table(Volume) if not why_no_data(each)}
@@ -169,7 +169,7 @@ class Verifier:
             await self._fail(subject, f"backup {short} needs an earlier password; {advice}")
 
     async def _find_last(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
-        """The backup that was last reported as good. One that is failing or has shrunk has an alert of its own."""
+        """Checks that the last good backup exists. One that is failing or has shrunk has an alert of its own."""
         status = status_of(subject)
         good = status.good.snapshot
         if good.target != self.target.meta.name:
@@ -182,7 +182,7 @@ class Verifier:
 
 
 async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:
-    """Those that lack data, found by halving."""
+    """Returns the snapshots that lack data, found by bisection."""
     ids = [each for snapshot in snapshots for each in (snapshot.id, snapshot.files_id) if each]
     if not snapshots or (len(ids) <= IDS_AT_ONCE_MAX and await repository.are_whole(ids)):
         return []
@@ -193,7 +193,7 @@ async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) 
 
 
 async def _restore_sample(repository: Repository, snapshot: BackupSnapshot) -> str:
-    """restic checks each piece against its hash. Nothing is written to a disk."""
+    """Reads a few random files, which restic checks against their hashes, and returns a summary. Writes nothing."""
     count = sampled = read_bytes = 0
     sample: list[tuple[int, str]] = []
 

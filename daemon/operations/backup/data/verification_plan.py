@@ -1,4 +1,4 @@
-"""When a target is verified, and what its findings change. Pure."""
+"""Decides when a target is verified, and records the findings. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raft.cluster_level import level_of
 INTERVAL_MS = 86_400_000
 REST_FACTOR = 20  # of the time that a verification took
 RETRY_MS = 3_600_000
-SOON_MS = 60_000  # after what may have ended the findings; several backups are then covered at once
+SOON_MS = 60_000  # after a change that may fix the failures; one recheck then covers several backups
 
 
 def plan_schedules(draft: Draft) -> None:
@@ -32,13 +32,13 @@ def plan_due(draft: Draft, target_id: str, after_ms: int = 0) -> None:
 
 
 def plan_recheck(draft: Draft, target: BackupTarget) -> None:
-    """After a backup or a removal. Reading all data again is left to the schedule."""
+    """Schedules an early recheck of failures after a backup or removal. Rereading all data is left to the schedule."""
     if target.verification.failures and not target.verification.unrepaired:
         plan_due(draft, target.meta.id, SOON_MS)
 
 
 def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
-    """What was found before still holds."""
+    """Schedules a retry for an unreachable repository, and keeps the earlier findings."""
     if (target := draft.store.get(BackupTarget, target_id)) is not None:
         verification = draft.edit(target).verification
         verification.due_unix_ms = draft.now_unix_ms + RETRY_MS
@@ -47,7 +47,7 @@ def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
 
 
 def plan_verified(draft: Draft, target_id: str, found: BackupVerification, took_ms: int, scheduled: bool) -> None:
-    """What has just lost its last good backup is backed up again at once."""
+    """Records the findings. Whatever has just lost its last good backup is backed up again at once."""
     stored = draft.store.get(BackupTarget, target_id)
     if stored is None or level_of(draft.store) < RECOVERY_LEVEL:
         return

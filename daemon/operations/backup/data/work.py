@@ -1,4 +1,4 @@
-"""What a backup or restore works with on the host of its volume."""
+"""Defines the context of a backup or restore on the host of its volume."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DUMP_FILE = "dump"
 
 @dataclass(frozen=True)
 class Work:
-    """`running`: the tasks whose containers run."""
+    """Holds the inputs of one run. `running` returns the tasks whose containers are running."""
 
     job: BackupJob
     progress: BackupProgress

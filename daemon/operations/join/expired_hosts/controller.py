@@ -1,4 +1,4 @@
-"""On the leader: removes hosts that have been down for longer than their token allows."""
+"""Removes, on the leader, the hosts that have been down for longer than their token allows."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from proto.process import beat, clock
 
 logger = logging.getLogger(__name__)
 
-# A leader has itself seen a host down for this long, or for all of the host's time if that is shorter. So neither a
+# The leader itself must see a host down for this long, or for its `remove_after_ms` if that is shorter. So neither a
 # jump of the clock nor an outage of the voters removes a host that is about to return.
 WATCHED_S_MIN = 300.0
 

@@ -1,4 +1,4 @@
-"""Which hosts of a token with `--remove-after` the cluster forgets. Pure."""
+"""Decides which hosts that joined with a `--remove-after` token the cluster removes. Pure."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from raft.store import Store
 
 
 def is_gone(node: objects.Node) -> bool:
-    """Whether its time runs. It does not while the cluster expects the host back."""
+    """Returns whether the host's removal timer is running. It is not while the cluster expects the host back."""
     expected = node.held or node.awaited_until_unix_ms or comes_back(node)
     return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not expected
 
 
 def why_kept(store: Store, node: objects.Node) -> str:
-    """Why only an operator may remove it; empty if the cluster may."""
+    """Returns why only an operator may remove the host, or "" if the cluster may."""
     if node.voter or node.role != objects.NODE_ROLE_WORKER:
         return "it is a voter"
     volumes = store.table(objects.Volume)
@@ -34,7 +34,7 @@ def why_kept(store: Store, node: objects.Node) -> str:
 
 
 def plan_forget(draft: Draft, node_id: str) -> bool:
-    """The removal of the host if it is due, and whether it is."""
+    """Removes the host if that is due, and returns whether it did."""
     node = draft.store.get(objects.Node, node_id)
     if node is None or not is_due(node, draft.now_unix_ms) or why_kept(draft.store, node):
         return False
