@@ -1,1 +1,1 @@
-"""The leader's part of the cluster's addresses: it has hooks assign floating addresses and keep DNS names."""
+"""Assigns the cluster's floating addresses and updates its DNS names, through hooks that the leader runs."""

@@ -1,4 +1,4 @@
-"""The leader's loop: one task for each address of the cluster, so that a slow hook delays no other."""
+"""Publishes cluster addresses from the leader, with one worker per address so that a slow hook delays no other."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from spec.cluster_address import variables_of
 logger = logging.getLogger(__name__)
 
 HOOK_S_MAX, NOTE_S_MAX = 60.0, 15.0
-PAUSE_S = 1.0  # between the rounds of a name: what changes meanwhile goes into one update
+PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
 HEARD_S_MAX = 10.0
 POLL_INTERVAL_S_MAX = 60.0
 
@@ -68,7 +68,7 @@ def _matters(batch: ChangeBatch) -> bool:
 
 
 class _AddressWorker:
-    """One address, for one time in office."""
+    """Reconciles one address for one leadership term."""
 
     def __init__(self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, heard_s: HeardAt) -> None:
         self.changed = trio.Event()
@@ -91,7 +91,7 @@ class _AddressWorker:
                     await self.changed.wait()
 
     async def _round(self) -> float:
-        """Returns when the next one is due."""
+        """Reconciles the address once, and returns the time at which the next round is due."""
         store = self._voter.store
         self._address = address = store.get(ClusterAddress, self._address.meta.id) or self._address
         if is_rehearsal(store):
@@ -156,7 +156,7 @@ class _AddressWorker:
             status.published[:], status.hook_problem = wanted, ""
 
     async def _keep_notes(self) -> None:
-        """Only while regions do not hear each other. It never backs off: the others judge this region by it."""
+        """Exchanges TXT heartbeats while regions are cut off. Never backs off: peers rely on them for liveness."""
         while True:
             while not self._regions.needs_note:
                 self._note_needed = trio.Event()
@@ -172,7 +172,7 @@ class _AddressWorker:
             await trio.sleep_until(began_s + NOTE_EVERY_S)
 
     async def _exchange_notes(self) -> None:
-        """Raises HookFailed."""
+        """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
         dns_name, regions = self._address.dns_name, self._regions
         own, note = note_name(dns_name, cluster_of(self._voter.store).region), note_of(new_id(), self._status.addresses)
         await self._hook(["set-txt", own, *note], NOTE_S_MAX)

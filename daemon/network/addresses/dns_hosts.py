@@ -1,4 +1,4 @@
-"""Which hosts of this cluster a DNS name leads to, and by which addresses. Pure, but for its notes."""
+"""Chooses the hosts and IP addresses of this cluster that a DNS name points to. Pure, but for in-memory state."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from raft.store import Store
 
 ADDRESS_LABEL = "ingress-address"
 HOSTS_MAX = 8  # of one cluster: answers must stay small
-RETURN_S = 30.0  # for which a host must be well again before it returns
-RETURN_S_MAX = 600.0  # doubled for one that fails again within this time
+RETURN_S = 30.0  # how long a removed host must be healthy before it is listed again
+RETURN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
 _HOST_STOPS = (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED)
 
 
 class HostChoice:
-    """Of one name. It remembers the hosts that it has taken out, so that one which comes and goes stays out."""
+    """Chooses the hosts for one DNS name. Remembers those it removed, so that a flapping host stays out."""
 
     def __init__(self) -> None:
-        self._return_s: dict[str, float | None] = {}  # by node id: when it may return; None: it is not well yet
+        self._return_s: dict[str, float | None] = {}  # by node id: when it may return; None: still unhealthy
         self._dropped: dict[str, tuple[float, float]] = {}  # when it was last taken out, and for how long
 
     @property
@@ -34,7 +34,7 @@ class HostChoice:
         return min((each for each in self._return_s.values() if each is not None), default=float("inf"))
 
     def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
-        """Addresses by node id. Voters come first, since they serve the API too; then those that it has already."""
+        """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
         allowed, listed = allowed_hosts(address), set(address.status.host_ids)
         up = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
         self._note(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
@@ -76,7 +76,7 @@ class HostChoice:
 
 
 def addresses_of(store: Store, node: objects.Node) -> list[str]:
-    """As the world reaches it: one of each family, a public one if it has any. Its label overrides that."""
+    """Returns a node's external addresses, one per family and public if possible. Its label overrides them."""
     if label := node.meta.labels.get(ADDRESS_LABEL):
         return usable_addresses(label.replace(",", " ").split())[:2]
     if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
@@ -90,13 +90,13 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
 
 
 def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
-    """Sorted, and each once."""
+    """Returns the addresses in the IP family of `address`, sorted and deduplicated."""
     versions = {ClusterAddress.FAMILY_IPV4: (4,), ClusterAddress.FAMILY_IPV6: (6,)}.get(address.family, (4, 6))
     found = {each for each in map(ip_address, addresses) if each.version in versions}
     return [str(each) for each in sorted(found, key=lambda each: (each.version, each))]
 
 
 def _takes_traffic(node: objects.Node) -> bool:
-    """The proxy goes on serving while its daemon restarts."""
+    """Returns whether a node can take traffic. A silent one can: its proxy serves while its daemon restarts."""
     up = node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) and node.life.stop not in _HOST_STOPS
     return up and node.availability != objects.AVAILABILITY_DRAINING and serves_ingress(node)

@@ -1,8 +1,8 @@
-"""Which addresses of other regions a shared DNS name has. Pure, but for its notes.
+"""Tracks the addresses that other regions contribute to a shared DNS name. Pure, but for in-memory state.
 
-Every region writes the whole list, so they must agree on it. While they hear each other, their reports see to that.
-Silence does not tell a dead region from a broken link, so the DNS server is the witness: a region that is not heard
-keeps changing a TXT record, its note, which also has its addresses. Only one whose note stands still is left out.
+Every region writes the whole list, so they must agree on it. While they are connected, their reports ensure that.
+Silence does not distinguish a dead region from a broken link, so the DNS server acts as witness: a region that is
+cut off keeps changing a TXT heartbeat record (its "note") with its addresses. Only one whose note stops is left out.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ class _Peer:
 
 
 class OtherRegions:
-    """Of one name and one time in office: what is stored of a peer may be days old, and counts once it is heard."""
+    """Tracks one name's peers for one term. A stored report may be days old, so it counts once its peer answers."""
 
     def __init__(self, dns_name: str) -> None:
         self._dns_name = dns_name
         self._peers: dict[str, _Peer] = {}
         self.silent: list[str] = []  # whose notes are to be read
-        self.passive: list[str] = []  # they do not keep this name
+        self.passive: list[str] = []  # regions that do not manage this name
         self.needs_note = False
 
     @property
@@ -50,7 +50,7 @@ class OtherRegions:
 
     @property
     def awaited(self) -> list[str]:
-        """To write the name now would remove their records without a reason."""
+        """Returns the peers whose addresses are unknown. Writing the name now would wrongly remove their records."""
         return sorted(name for name, peer in self._peers.items() if peer.addresses is None)
 
     @property
@@ -58,7 +58,7 @@ class OtherRegions:
         return sorted(name for name, peer in self._peers.items() if peer.dark)
 
     def follow(self, regions: Iterable[Region], is_heard: Callable[[str], bool]) -> None:
-        """`is_heard`: by its id, whether it has answered this leader lately."""
+        """Updates the peers from stored regions. `is_heard` tells by id whether one answered this leader recently."""
         before, self._peers = self._peers, {}
         self.silent, self.passive, self.needs_note = [], [], False
         for region in sorted(regions, key=lambda each: each.meta.name):
@@ -75,7 +75,7 @@ class OtherRegions:
                 self.needs_note |= report.unheard
 
     def read(self, name: str, note: Sequence[str], now_s: float) -> bool:
-        """Whether the region is now due to be left out. A note that is read first may be old, and proves nothing."""
+        """Records a note and returns whether to leave its region out. The first one read may be old: it is no proof."""
         if (peer := self._peers.get(name)) is None or name not in self.silent:
             return False
         if peer.note != frozenset(note):
@@ -89,7 +89,7 @@ class OtherRegions:
             self._peers[name].addresses, self._peers[name].dark = [], True
 
     def witness_failed(self, now_s: float) -> None:
-        """The others may have been unable to write their notes too."""
+        """Restarts the peers' timeouts after a DNS failure, which may have kept them from writing their notes too."""
         for peer in self._peers.values():
             peer.note_since_s = now_s
 

@@ -1,4 +1,4 @@
-"""When the hook of an address runs. Pure, but for its notes."""
+"""Decides when the hook of an address runs. Pure, but for in-memory state."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ RETRY_S_MIN, RETRY_S_MAX = 2.0, 120.0
 
 
 class Runs:
-    """Of one address and one time in office."""
+    """Schedules the hook runs of one address for one leadership term."""
 
     def __init__(self) -> None:
         self._tried: Sequence[str] | None = None
@@ -20,7 +20,7 @@ class Runs:
         self._next_s, self._backoff = 0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)
 
     def due_at_s(self, wanted: Sequence[str]) -> float:
-        """Never with nothing to name. A change does not wait for the retry of another list."""
+        """Returns when to run next: never for an empty list, and at once for a changed one, even during a backoff."""
         if not wanted:
             return float("inf")
         return self._next_s if wanted == self._tried else float("-inf")

@@ -1,1 +1,1 @@
-"""Ingress and mesh: keeps this host's proxy up to date, and issues its certificates."""
+"""Implements ingress and mesh: keeps this host's proxy up to date, and issues its certificates."""

@@ -1,4 +1,4 @@
-"""Remembers which routes have passed validation, so that a deploy pays only for those that it changes."""
+"""Remembers which routes have passed validation, so that a deploy validates only those that it changes."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from proto.http_pb2 import Http, Route
 from proto.objects_pb2 import Frontend
 from spec.http.files import proxy_files
 
-ROUTES_MAX = 50_000  # about 8 MB; the one that was not deployed for longest is forgotten
+ROUTES_MAX = 50_000  # about 8 MB; the least recently deployed route is evicted
 
 
 class AcceptedRoutes:
-    """Holds only digests. Safe for several threads."""
+    """Holds the digests of validated routes. Thread-safe."""
 
     def __init__(self) -> None:
         self._digests: OrderedDict[bytes, None] = OrderedDict()
@@ -41,7 +41,7 @@ def digests_of(
     contents: Mapping[str, bytes],
     settings: ProxySettings,
 ) -> list[bytes]:
-    """Of what decides whether a route is valid: itself, its files, and its app's `services` without routes."""
+    """Returns a digest per route of all that decides its validity: itself, its files and `services` without routes."""
     files = {name: _digest(content) for name, content in contents.items()}
 
     def with_files(http: Http) -> bytes:

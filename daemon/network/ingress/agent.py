@@ -1,4 +1,4 @@
-"""Keeps this host's proxy as the cluster's state says, and reports at which revision it stands."""
+"""Keeps this host's proxy in sync with the cluster's state, and reports the revision that it has applied."""
 
 from __future__ import annotations
 
@@ -67,11 +67,11 @@ class ProxyAgent:
         reports.proxy(0 if settings.folder.exists() else None)
 
     def changed(self) -> None:
-        """The view has."""
+        """Wakes the agent after the host's view has changed."""
         self._wake.set()
 
     def follows(self, cluster: objects.Cluster) -> bool:
-        """Whether the mesh, if used here, trusts the cluster's CAs and has certificates from the one that signs."""
+        """Returns whether the mesh, if used here, trusts the cluster's CAs and has certificates from the signing CA."""
         if self._applied is None:
             return self._desired.desired() is None
         return (
@@ -81,7 +81,7 @@ class ProxyAgent:
         )
 
     async def run(self) -> None:
-        """Until cancelled; the proxy goes on after that."""
+        """Reconciles the proxy until cancelled. The proxy keeps running after that."""
         with self._running:
             await self._wait_for_leader()
             while True:
@@ -96,7 +96,7 @@ class ProxyAgent:
         self._over.set()
 
     async def remove(self) -> None:
-        """This host has left the cluster."""
+        """Stops the agent and removes the proxy, after this host has left the cluster."""
         self._running.cancel()
         await self._over.wait()
         await trio.to_thread.run_sync(remove_proxy, self._settings)
@@ -115,13 +115,13 @@ class ProxyAgent:
                 ):
                     break
                 progress("waits for its routes in the mesh")
-                with trio.move_on_after(0.1):  # the kernel's part may come last
+                with trio.move_on_after(0.1):  # the kernel's rules may be applied last
                     await self._passed.next.wait()
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
 
     async def _crossings_ready(self, task: objects.Task, revision: int) -> None:
-        """It may never call another region, so it starts in any case."""
+        """Waits briefly for a task's cross-region routes. It may never use them, so it starts in any case."""
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
             while self._desired.crosses(task):
                 planned = any(
@@ -133,7 +133,7 @@ class ProxyAgent:
                     await self._passed.next.wait()
 
     async def _wait_for_leader(self) -> None:
-        """Or for the end of a proxy that was running: then the saved view is better than none."""
+        """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
         envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
         ran = [each.runs() for each in envoys]
         # A proxy that runs is newer than the view that was saved.
@@ -146,7 +146,7 @@ class ProxyAgent:
                 self._wake = trio.Event()
 
     async def _pass(self) -> bool:
-        """Whether there is a reason to look again without a change."""
+        """Reconciles once, and returns whether to poll again even if nothing changes."""
         revision, error, desired = self._view.revision, "", None
         retry = self._retries.take(started_s := trio.current_time())
         try:
@@ -183,7 +183,7 @@ class ProxyAgent:
         return desired is not None or bool(error)
 
     async def _apply(self, desired: DesiredProxy | None, retry: bool) -> None:
-        """If Envoy does not take the plan, it gets one without the parts that it refuses."""
+        """Applies the plan. If Envoy rejects it, applies one without the rejected parts."""
         wanted = await self._planned_with_secrets(desired, retry)
         try:
             await self._put_into_effect(wanted)
@@ -212,7 +212,7 @@ class ProxyAgent:
         before = self._secrets.outdated()
         wanted = await self._planned(desired, retry)
         if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
-            while await self._secrets.fetch():  # what has come may show that more is needed
+            while await self._secrets.fetch():  # fetched secrets may reveal that more are needed
                 wanted = await self._planned(desired, retry)
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
@@ -255,7 +255,7 @@ def _serves_kept_tasks(desired: DesiredProxy) -> bool:
 
 
 def remove_proxy(settings: ProxySettings) -> None:
-    """Ends it, and drops its configuration. Blocking; safe to repeat."""
+    """Stops the proxy and deletes its configuration. Blocking; safe to repeat."""
     Envoy(settings).stop()
     Envoy(settings.of_regions()).stop()
     PasswordChecker(settings).stop()

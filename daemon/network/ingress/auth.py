@@ -1,4 +1,4 @@
-"""What the cluster allows of a route's authentication, and the key sets that it keeps for it. Pure."""
+"""Checks the authentication settings of routes, and plans changes to their stored JWT key sets. Pure."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from spec.http.files import ContentOf
 from spec.webhooks import address_problem
 
 TENANT_KEY_SETS_MAX = 100
-STALE_MS_MAX = 86_400_000  # for which keys are used while their server fails
+STALE_MS_MAX = 86_400_000  # how long keys stay in use while their server fails
 CHANGES_MAX = 100
 CLOSED_TO_TENANTS = "a tenant's routes may not fetch keys from {}, as it is an address of the cluster or of no host"
 Key = tuple[str, str]  # tenant, and the name of a key set
 
 
 def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
-    """Raises Refused. A name in a URL is checked when it is resolved."""
+    """Raises Refused if a route's authentication is not allowed. Host names in URLs are checked when resolved."""
     store, names = whole(store), set()
     for route in (route for http in https.values() for route in http.routes):
         if newer := newer_auth(route, content_of):
@@ -50,7 +50,7 @@ def _fetches_keys(service: objects.Service) -> bool:
 
 
 def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
-    """Of the routes that share one, the one that refreshes it most often. `without`: a tenant and its app."""
+    """Returns each needed key set with its fastest-refreshing settings, skipping the (tenant, app) in `without`."""
     found = [
         ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
         for service in store.table(objects.Service).where(_fetches_keys)
@@ -61,7 +61,7 @@ def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dic
 
 
 def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
-    """For the list of routes."""
+    """Returns the problem with a route's JWT keys for the route list, or ""."""
     if not auth.url:
         return ""
     stored = whole(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
@@ -71,7 +71,7 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
 
 
 def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str) -> None:
-    """`keys` None: the server has not said which there are."""
+    """Stores the result of a fetch. `keys` is None if the fetch failed."""
     before = draft.store.table(KeySet).unique("name", key)
     after = KeySet()
     after.CopyFrom(before or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))

@@ -1,4 +1,4 @@
-"""Routes as operators see them: `fairway route ls` and `fairway route test`. Pure."""
+"""Lists routes for `fairway route ls` and `fairway route test`. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from spec.tenants import domain_owners
 
 
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
-    """A route that is hidden may be the one that sets `tls` for a host name."""
+    """Returns the visible routes. Their TLS settings may come from a hidden route with the same host name."""
     views, shown = [], _table(store)
     table = shown if store is whole(store) else _table(whole(store))
     for host, entries in shown.items():
@@ -51,7 +51,7 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
 
 
 def is_served_by_others(store: Store, host: str) -> bool:
-    """Whether a wildcard, or a route without hosts, seems to serve the name only because `store` hides whose it is."""
+    """Returns whether a wildcard or catch-all route only seems to serve the name because `store` hides its owner."""
     names, shown = names_covering(host), _table(store)
     seeming = next((name for name in names if name in shown), "")
     if not seeming:

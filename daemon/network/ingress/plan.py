@@ -1,4 +1,4 @@
-"""From what the host knows of the cluster to what its proxy should do."""
+"""Derives the desired state of a host's proxy from the host's view of the cluster."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from proto.objects_pb2 import Task
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.tenants import domain_owners
 
-COUNTERS_MAX = 3  # hosts that stand in for each other
+COUNTERS_MAX = 3  # hosts that keep shared counters, as fallbacks for each other
 
 
 class ProxyView:
-    """What it gives is equal to what it gave before, unless something has changed for the proxy."""
+    """Builds the desired proxy state, which stays equal between calls unless something changed for the proxy."""
 
     def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
         self._view, self._node_id, self._secret = view, node_id, secret
@@ -36,7 +36,7 @@ class ProxyView:
 
     @property
     def faults(self) -> dict[str, str]:
-        """An object that cannot be read at all is reported by the firewall, which reads all of them."""
+        """Returns planning errors by id. Unreadable objects are reported by the firewall, which reads them all."""
         return self._calls.boundary.faults | self._of_calls.faults | self._of_proofs.faults
 
     def retry(self) -> None:
@@ -46,7 +46,7 @@ class ProxyView:
         self._verdicts.retry()
 
     def desired(self) -> DesiredProxy | None:
-        """None where no service uses the proxy."""
+        """Returns the desired state, or None if no service uses the proxy."""
         view, http = self._view, self._http
         http.follow(view)
         self._calls.follow(view, http.services)
@@ -97,7 +97,7 @@ class ProxyView:
         )
 
     def crosses(self, task: Task) -> bool:
-        """Whether calls of a task on this host may go to another region."""
+        """Returns whether calls of a task on this host may go to another region."""
         self._http.follow(self._view)
         self._calls.follow(self._view, self._http.services)
         return any(task.address in each.sources for each in self._calls.crossings)
@@ -109,7 +109,7 @@ class ProxyView:
         return self._counters[1]
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
-        """As the kernel would decide without the mesh."""
+        """Returns the (caller, target) service pairs that the firewall would allow without the mesh."""
         view, local = self._view, set(self._http.members)
         state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
         if local and state != self._reach[0]:

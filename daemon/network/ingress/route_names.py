@@ -1,4 +1,4 @@
-"""Names of routes and services as one call sees them. The proxies put any tenant but `default` first. Pure."""
+"""Translates route and service names for one API call. Proxies prefix them with any tenant but `default`. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HIDDEN_CALLER = "(other)"
 
 class RouteNames:
     def __init__(self, store: Store, tenant: str = "") -> None:
-        """`tenant`: to which the call is confined. Names then leave it out."""
+        """Takes the tenant that the call is confined to, whose prefix is then removed from names."""
         self._prefix = f"{tenant}/" if tenant not in ("", DEFAULT_TENANT) else ""
         self._apps = None if store is whole(store) else {_name_of(app) for app in store.table(objects.App)}
         # The log may have lines of an earlier tenant of this name.
@@ -32,7 +32,7 @@ class RouteNames:
         return ReadTrafficRequest(log_lines=asked.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
 
     def flow(self, told: RouteTraffic) -> RouteTraffic | None:
-        """Changes it in place. None: of a service that is hidden."""
+        """Rewrites the names in place and returns the record, or None if its service is hidden."""
         if not self._sees(told.service):
             return None
         told.service = self.shown(told.service)
@@ -41,7 +41,7 @@ class RouteNames:
         return told
 
     def line(self, told: str) -> tuple[str, str] | None:
-        """Time and text of a line of the access log. None: it is hidden. Raises ValueError, KeyError."""
+        """Returns the time and text of an access log line, or None if it is hidden. Raises ValueError, KeyError."""
         fields: dict[str, Any] = json.loads(told)
         time = str(fields["time"])
         if self._apps is None:

@@ -1,4 +1,4 @@
-"""What the proxy of a host would be given for some services, before they are deployed. Pure.
+"""Builds the proxy configuration that a sample host would get for services before they are deployed. Pure.
 
 The host runs a task of each service, serves routes, has every certificate, and has a peer region.
 """
@@ -40,7 +40,7 @@ def envoy_bootstraps(app: AppSpec, settings: ProxySettings) -> list[Json]:
 
 
 def sample_services(tenant: str, app: str, specs: Mapping[str, ServiceSpec]) -> list[Frontend]:
-    """Names stand for ids, and the id of a file is KIND/NAME."""
+    """Returns frontends for the specs. Names serve as ids, and the id of a file is KIND/NAME."""
     services = []
     for name, spec in sorted(specs.items()):
         services.append(Frontend(service_id=name, service=name, app=app, tenant=tenant, http=spec.http))
@@ -52,7 +52,7 @@ def sample_services(tenant: str, app: str, specs: Mapping[str, ServiceSpec]) -> 
 
 
 def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) -> DesiredProxy:
-    """`contents` has the files of the services by id."""
+    """Returns the sample host's desired proxy state. `contents` has the files of the services by id."""
     certificate, key = _placeholder()
     services, addresses = [deepcopy(each) for each in services], {}
     for number, each in enumerate(services):
@@ -89,7 +89,7 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
 
 @cache
 def _placeholder() -> tuple[str, bytes]:
-    """A certificate and its key in PEM, which stand for all that the cluster would issue. They protect nothing."""
+    """Returns a dummy certificate and key in PEM, used for all that the cluster would issue. They protect nothing."""
     key, name = ec.derive_private_key(1, ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=placeholder")
     day = datetime.datetime(2000, 1, 1)
     made = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day).sign(key, hashes.SHA256())

@@ -1,4 +1,4 @@
-"""The keys and files that this host's proxy needs: fetched from voters, and kept in memory across restarts."""
+"""Fetches the keys and files that this host's proxy needs from voters, and keeps them in memory across restarts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
 
 
 class ProxySecretCache:
-    """A plan says what it needs by asking for it."""
+    """Caches the proxy's secrets. It learns which are needed from the planner's calls to `get`."""
 
     def __init__(
         self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SecretCache | None = None
@@ -48,13 +48,13 @@ class ProxySecretCache:
         self._take(ReadProxySecretsReply.FromString(held))
 
     def get(self, name: SecretName) -> bytes | None:
-        """A certificate that was renewed is used until the new one is here."""
+        """Returns a secret and marks it as needed. After a renewal, returns the old one until the new one arrives."""
         self.needed.add(name)
         held = self._held.get(name[:2])
         return held.content if held is not None else None
 
     def lacks(self, service_id: str) -> bool:
-        """Whether the identity of a service is needed, and not here."""
+        """Returns whether the identity of a service is needed but not cached."""
         name = SecretName(ProxySecret.KIND_IDENTITY, service_id)
         return name in self.needed and name[:2] not in self._held
 
@@ -65,7 +65,7 @@ class ProxySecretCache:
         return any(name.kind == ProxySecret.KIND_IDENTITY and name[:2] in self._held for name in self.outdated())
 
     async def fetch(self) -> bool:
-        """Whether something has come."""
+        """Fetches missing and outdated secrets, and returns whether any arrived."""
         came = False
         for source in self._sources():
             while names := self.outdated()[:NAMES_AT_ONCE_MAX]:
@@ -89,13 +89,13 @@ class ProxySecretCache:
             self._unsaved = True
 
     def save(self) -> None:
-        """The folder must be in memory by now."""
+        """Writes the secrets to the proxy's folder, which must already be mounted in memory."""
         if self._unsaved:
             durable.write(self._path, self._serialised(), 0o600)
             self._unsaved, self._copied = False, None
 
     def save_copy(self) -> None:
-        """Or removes it. Blocking. Raises OSError."""
+        """Writes or removes the copy on disk that survives a reboot. Blocking. Raises OSError."""
         if self._copies is None or self._copied == self.outlast_reboot:
             return
         if self.outlast_reboot:

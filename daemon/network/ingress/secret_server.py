@@ -1,4 +1,4 @@
-"""What a voter gives to a host's proxy: the keys of routes if it serves them, and the identities of its own tasks."""
+"""Serves secrets from a voter to a host's proxy: route keys if it serves ingress, and its own tasks' identities."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from proto.regions_pb2 import Region
 from raft.store import Store
 from spec.http.files import proxy_files
 
-REPLY_BYTES_MAX = 1 << 20  # and one more secret; the host asks again for the rest
+REPLY_BYTES_MAX = 1 << 20  # may be exceeded by one secret; the host asks again for the rest
 
 
 def secret_sources(
     voter: VoterContext | None, peers: Peers, leader: Callable[[], Leader | None], voters: Callable[[], list[Leader]]
 ) -> list[Source]:
-    """Whom a host asks: itself if it votes, the leader, whose store is never behind, and one other voter."""
+    """Returns whom to ask: this host if it votes, the leader (whose store is never behind), and one more voter."""
 
     async def own(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return give_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
@@ -50,7 +50,7 @@ def secret_sources(
 def give_secrets(
     store: Store, identity: Identity, node_id: str, request: ReadProxySecretsRequest, now_unix_ms: int
 ) -> ReadProxySecretsReply:
-    """Leaves out what the host may not have, and what this voter has not heard of yet. Raises Refused."""
+    """Returns the requested secrets, except those the host may not have or this voter lacks so far. Raises Refused."""
     node = store.get(objects.Node, node_id)
     if node is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
@@ -88,7 +88,7 @@ def give_secrets(
 
 
 def _identities(store: Store, cluster_id: str, node_id: str) -> dict[str, str]:
-    """Service id -> SPIFFE ID."""
+    """Returns SPIFFE IDs by service id for the tasks on a node."""
     found, paired = {}, bool(len(store.table(Region)))
     for task in store.table(objects.Task).by("node", node_id):
         service = store.get(objects.Service, task.service_id)

@@ -1,4 +1,4 @@
-"""Request rate, errors and latency of this host's proxy: for `fairway stats --http`, metrics and the doctor."""
+"""Measures request rate, errors and latency of this host's proxy for `fairway stats --http`, metrics and doctor."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
 FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
-SHORT_OF_MEMORY_ENDS = 0.7  # share of the limit
+SHORT_OF_MEMORY_ENDS = 0.7  # fraction of the limit below which the condition clears
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
 
@@ -43,18 +43,18 @@ class Traffic:
 
     @property
     def counted(self) -> tuple[float, dict[Flow, Counts]] | None:
-        """When the counters were read last, in monotonic seconds, and what they were."""
+        """Returns the time of the last sample, in monotonic seconds, and its counters."""
         return self._samples[-1] if self._samples else None
 
     async def totals(self) -> Totals:
-        """As they are now, with what only metrics need; empty where no proxy answers."""
+        """Reads the current counters, including those that only metrics need. They are empty if no proxy answers."""
         if (envoy := self._envoy) is not None:
             with contextlib.suppress(NetworkError):
                 return await trio.to_thread.run_sync(_read_totals, envoy)
         return {}, {}
 
     async def sample(self, envoy: Envoy | None) -> None:
-        """Where it is time to. Raises NetworkError, OSError."""
+        """Samples the proxy's counters if a sample is due. Raises NetworkError, OSError."""
         self._envoy = envoy
         if envoy is None:
             self._samples.clear()
@@ -79,7 +79,7 @@ class Traffic:
             self._reports.conditions(FAILING_ROUTES, conditions)
 
     def _report_memory(self, used_bytes: int) -> None:
-        """Connections that a full proxy closes show in no route's errors."""
+        """Reports low memory as a node condition, since connections shed by the proxy show in no route's errors."""
         limit_bytes = self._settings.memory_bytes_max
         short = used_bytes >= limit_bytes * (SHORT_OF_MEMORY_ENDS if self._short_of_memory else SHEDDING)
         if short != self._short_of_memory:

@@ -1,4 +1,4 @@
-"""Refuses what hosts could not apply, before it is stored. It runs their planners, and shows Envoy the result."""
+"""Refuses what hosts could not apply, before it is stored. Runs their planners and has Envoy check the result."""
 
 from __future__ import annotations
 
@@ -52,15 +52,15 @@ _turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolat
 
 
 def turn_of(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
-    """Held from a validation to its commit. Two changes that are valid alone may not be valid together, and one tenant
-    must not occupy every validator."""
+    """Returns the lock that an isolated tenant holds from validation to commit. Two changes that are valid alone may
+    not be valid together, and one tenant must not occupy every validator."""
     if isolated_tenant(store, tenant) is None:
         return contextlib.nullcontext()
     return _turns.setdefault(tenant, trio.Lock())
 
 
 async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str] | None:
-    """Warnings; None where there is nothing to validate. Otherwise it has passed `check_app` too. Raises Refused."""
+    """Runs `check_app` and the planners; returns warnings, or None if there is nothing to validate. Raises Refused."""
     specs = app.services.values()
     serves_http = any(spec.HasField("http") for spec in specs)
     if not serves_http and not any(map(has_rules, specs)):
@@ -78,7 +78,7 @@ async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str]
 
 
 async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
-    """A new version of a secret or config, in the routes that use it. Returns warnings. Raises Refused."""
+    """Validates the routes that use a new version of a secret or config. Returns warnings. Raises Refused."""
     warnings: list[str] = []
     table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
     users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
@@ -93,7 +93,7 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
 async def _validate(
     context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], given: Contents
 ) -> tuple[list[RouteTls], dict[str, bytes]]:
-    """Returns the certificates that routes bring, and the content of all files by id."""
+    """Validates the routes; returns their user-supplied certificates and the content of all files by id."""
     identity, contents, https = context.identity, {}, {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
         with about(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
@@ -123,7 +123,7 @@ async def _validate(
 
 
 def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
-    """Every host's proxy holds a route, with its files, once for each host name. Raises Refused (EXHAUSTED)."""
+    """Raises Refused (EXHAUSTED) if a tenant's routes are too large. Routes and files count once per host name."""
     store = whole(store)
 
     @cache
@@ -155,7 +155,7 @@ def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType,
 def first_problem(
     services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings
 ) -> Problem | None:
-    """Its message names app, service and route. Changes `services`. Blocking."""
+    """Returns the first invalid route's problem, naming app, service and route. Mutates `services`. Blocking."""
     routes: list[tuple[objects.Frontend, Route]] = []
     paths = {
         (service.service, route_name(route, index)): route_path(service.service, index)
@@ -202,7 +202,7 @@ def first_problem(
 
 
 def _refusal(desired: DesiredProxy, settings: ProxySettings) -> str:
-    """An error of the planner is a refusal too. One of Envoy's process is not."""
+    """Returns why Envoy or the planner rejects the configuration, or "". A failure to run Envoy is raised."""
     try:
         return refusal(desired, settings)
     except (OSError, subprocess.SubprocessError):

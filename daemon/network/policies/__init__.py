@@ -1,1 +1,1 @@
-"""Who may reach whom: policies as operators apply them, and what they say about one connection."""
+"""Lists network policies, and evaluates them for a single connection."""

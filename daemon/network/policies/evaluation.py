@@ -1,4 +1,4 @@
-"""What `fairway net policy test A B PORT` answers: the ends by the words for them, and the verdict. Pure."""
+"""Answers `fairway net policy test A B PORT`: resolves both endpoints and evaluates the policies. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _HIDDEN = "(hidden)"
 
 
 def answer_test(store: Store, request: control.TestPolicyRequest) -> control.TestPolicyReply:
-    """Raises Refused where an end, the protocol or the port makes no sense."""
+    """Returns the verdict for a connection. Raises Refused if an endpoint, the protocol or the port is invalid."""
     protocol = request.protocol or "tcp"
     if protocol not in (*PROTOCOLS, *_PORTLESS):
         raise Refused(f"{protocol!r} is no protocol to test: use {', '.join((*PROTOCOLS, *_PORTLESS))}")
@@ -46,7 +46,7 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
 
 
 def evaluate(store: Store, connection: Connection) -> Verdict:
-    """By all policies, networks and trusted ranges, without naming what `store` hides."""
+    """Returns the verdict of all policies, networks and trusted ranges, without naming what `store` hides."""
     networks = {key: network_value(network) for key, network in networks_of(store).items()}
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
     values = (policy_value(policy) for policy in whole(store).table(objects.Policy))
@@ -56,7 +56,7 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
 
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
-    """All of them, by id. Those that `store` hides have no names."""
+    """Returns all networks by id, masking the names of those that `store` hides."""
     found = {network.meta.id: network for network in whole(store).table(objects.Network)}
     for key in [key for key in found if key not in store.table(objects.Network)]:
         found[key] = deepcopy(found[key])
@@ -65,12 +65,12 @@ def networks_of(store: Store) -> dict[str, objects.Network]:
 
 
 def hidden_address(address: str) -> Refused:
-    """The same whether or not somebody has it."""
+    """Returns the refusal for a hidden address, which is the same whether or not the address is in use."""
     return Refused(f"none of your services or tasks has the address {address}; check --tenant", Kind.NOT_FOUND)
 
 
 def _by_published_port(connection: Connection, asked: bool) -> Connection:
-    """From outside there is no other way, and there the port may be said as it is published."""
+    """Routes the connection through a published port, the only way in from outside. Either port number matches."""
     service = connection.target.service
     if service is None or not (asked or connection.source.kind == OUTSIDE):
         return connection
@@ -84,7 +84,7 @@ def _by_published_port(connection: Connection, asked: bool) -> Connection:
 
 
 def party_of(store: Store, text: str) -> Party:
-    """An address, a host, a task or a service, whether or not tasks of it run. Raises Refused."""
+    """Resolves text to an address, a host, a task or a service, even one without running tasks. Raises Refused."""
     try:
         address = str(parse_address(text))
     except ValueError:

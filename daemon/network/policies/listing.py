@@ -1,4 +1,4 @@
-"""Policies as an operator sees them: which services they select, and what hosts have counted. Pure."""
+"""Lists policies with the services that they select and the hosts' counters. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DENIALS_MAX = 50  # of one policy
 
 
 def policy_views(store: Store, asked: str) -> list[control.PolicyView]:
-    """All, or the one that is asked for; sorted by tenant and name. Raises Refused."""
+    """Returns all policies, or the one named by `asked`, sorted by tenant and name. Raises Refused."""
     views = sorted([*_applied(store), *_of_services(store)], key=lambda view: (_meta(view).tenant, _meta(view).name))
     if not asked:
         return views

@@ -1,1 +1,1 @@
-"""Pairing with other clusters, the exchange of reports between leaders, and calls to their API."""
+"""Pairs this cluster with others, exchanges reports between their leaders, and calls their API."""

@@ -1,6 +1,6 @@
-"""The leader's exchange of reports with each peer: both the calls that it makes and those that it answers.
+"""Exchanges reports between this leader and each peer region, through both outgoing and incoming calls.
 
-Either direction carries both reports. So a peer that was restored or has moved is found again as soon as it calls.
+Either direction carries both reports, so a peer that was restored or has moved is found again as soon as it calls.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ logger = logging.getLogger(__name__)
 EVERY_S = 2.0
 REFUSED_EVERY_S = 300.0  # each try is a record in the other's audit log
 CALL_S_MAX = 3.0
-REPORTS_APART_S_MIN = 1.0  # that a peer brings; each is a write
-PROBLEMS_APART_S_MIN = 60.0  # between writes of another reason for the same silence
+REPORTS_APART_S_MIN = 1.0  # between reports accepted from a peer's calls; each is a write
+PROBLEMS_APART_S_MIN = 60.0  # between writes of a new error message for the same outage
 
 
 @dataclass
 class _Peer:
-    """What the leader keeps only in memory."""
+    """Holds the state of a peer that the leader keeps only in memory."""
 
     heard_s: float | None = None
     failing_since_s: float | None = None
@@ -58,7 +58,7 @@ class _Peer:
 
 
 class RegionController:
-    """`fillers` add to this region's report what is not in the store."""
+    """Exchanges reports with peers. `fillers` add data that is not in the store to this region's report."""
 
     def __init__(self, voter: VoterContext, links: Links) -> None:
         self.links = links
@@ -68,14 +68,14 @@ class RegionController:
         self._seal = partial(seal_tickets, voter.identity)
 
     def heard_s(self, region_id: str) -> float | None:
-        """When this leader last had an answer, by trio's clock."""
+        """Returns when the region last answered this leader, by trio's clock."""
         return peer.heard_s if (peer := self._peers.get(region_id)) is not None else None
 
     def loop(self) -> Loop:
         return Loop("regions", 600, self._keep_exchanging, wakes=changes_to("regions"))
 
     async def answer(self, account_id: str, request: ExchangeReportsRequest) -> ExchangeReportsReply:
-        """Raises Refused."""
+        """Handles a peer's call, pairing with it first if it is new. Raises Refused."""
         voter = self._voter
         region = voter.store.table(Region).unique("account", account_id)
         if region is None:
@@ -210,7 +210,7 @@ class RegionController:
         return reply
 
     async def _change(self, region: Region, changed: Callable[[Region, int], Region]) -> Region:
-        """Writes nothing where nothing changes."""
+        """Commits the change, unless it is a no-op, and returns the stored region."""
         store, region_id = self._voter.store, region.meta.id
 
         def plan(draft: Draft) -> None:

@@ -1,4 +1,4 @@
-"""This region's tickets and key for a peer, sealed under the cluster key."""
+"""Manages this region's tickets and key for a peer, which are sealed under the cluster key."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from proto.regions_pb2 import Region, RegionTickets
 
 
 def key_for(identity: Identity, ticket: Ticket) -> bytes:
-    """In PEM. An invitation is bound to the first key that it sees. This one is derived, so that a token can be tried
-    again after a lost reply or a refused name, although nothing was stored."""
+    """Returns the private key for a ticket in PEM. An invitation is bound to the first key that it sees, so the key
+    is derived: a token can then be retried after a lost reply or a refused name, although nothing was stored."""
     said = f"fairway/region-key/{ticket.account_id}".encode()
     seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], said, hashlib.sha512)
     curve = ec.SECP256R1()
@@ -31,5 +31,5 @@ def seal_tickets(identity: Identity, region: Region, own: RegionTickets) -> None
 
 
 def tickets_of(identity: Identity, region: Region) -> RegionTickets:
-    """Raises Refused."""
+    """Decrypts the tickets stored in a region. Raises Refused."""
     return RegionTickets.FromString(opened_field(identity, region, "sealed_tickets"))

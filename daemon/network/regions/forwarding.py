@@ -1,4 +1,4 @@
-"""Calls of the control API that cross regions: those that are passed on from here, and those that arrive."""
+"""Forwards control API calls to other regions, and admits those that arrive from them."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, g
 
 @contextlib.asynccontextmanager
 async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
-    """For `Feature.around_calls`. Reads are audited too, on both sides."""
+    """Admits or forwards a cross-region call, for `Feature.around_calls`. Reads are audited too, on both sides."""
     store, caller = call.member.store, call.caller
     account = store.get(Account, caller.peer.name) if caller.peer is not None and caller.has_account else None
     if account is not None and account.kind == Account.KIND_REGION:
@@ -75,7 +75,7 @@ async def _pass_on(links: Links, request: Any, call: Call, send: Send | None = N
         raise Refused("this cannot be done through another region; use a context of that region", Kind.NOT_POSSIBLE)
     try:
         region = find_region(call.member.store, call.caller.region)
-    except Refused as refused:  # NOT_FOUND would be taken for an answer about what the request names
+    except Refused as refused:  # NOT_FOUND would seem to refer to the object that the request names
         raise Refused(refused.message, Kind.NOT_POSSIBLE) from None
     name, metadata = region.meta.name, ((BEHALF_KEY, _on_behalf(call)), (TENANT, _tenant_there(call)))
     if region.state != Region.STATE_ANSWERING:
@@ -116,19 +116,19 @@ def _on_behalf(call: Call) -> str:
 
 
 def _tenant_there(call: Call) -> str:
-    """Left to itself, the peer would choose by the grants that remain there, and might deploy to another tenant."""
+    """Returns the tenant to send. Without one, the peer would choose by its grants and might deploy to another."""
     rule = call.method.rule
     is_fixed = rule.scope is Scope.TENANT and (call.access.confined or rule.verb not in (Verb.VIEW, Verb.ADMIN))
     return call.tenant if is_fixed else call.caller.tenant
 
 
 def _silent(name: str, why: str) -> Refused:
-    """Not UNAVAILABLE, which would have the call repeated at this region's other voters."""
+    """Returns the refusal for an unreachable region. It avoids UNAVAILABLE, which is retried at other local voters."""
     return Refused(f"region {name} does not answer: {why}", Kind.NOT_POSSIBLE, REGION_SILENT)
 
 
 def _answer_of(name: str, error: grpc.aio.AioRpcError, changes: bool) -> Exception:
-    """What is about this region's credential must not look as if it were about the caller's."""
+    """Translates a peer's error, so that one about this region's credential does not seem to be about the caller's."""
     failure = failure_of(error)
     if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:
         unknown = "; whether this was done is not known" * (changes and not failure.code)

@@ -1,7 +1,7 @@
-"""A voter's connections to the API of other regions.
+"""Manages a voter's connections to the API of other regions.
 
-A peer's join port proves its present CAs and trades this region's ticket for a certificate, as for any account. The
-certificate stays in memory.
+A peer's join port proves its current CAs and exchanges this region's ticket for a certificate, as for any account.
+The certificate stays in memory.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ PROBLEM_CHARACTERS_MAX = 500
 
 @dataclass(eq=False)
 class Link:
-    """A channel to one voter of a peer."""
+    """Holds a channel to one voter of a peer."""
 
     region_id: str
     channel: grpc.aio.Channel
@@ -65,7 +65,7 @@ class Link:
 
 
 class Links:
-    """All methods raise Refused: DENIED where the peer does not take this region's ticket, else UNAVAILABLE."""
+    """Pools the links to peers. Methods raise Refused: DENIED if the peer rejects the ticket, else UNAVAILABLE."""
 
     def __init__(self, voter: VoterContext, sockets: Sockets) -> None:
         self._voter, self._sockets = voter, sockets
@@ -82,7 +82,7 @@ class Links:
         return None if is_outdated else link
 
     async def checked(self, region: Region, own: RegionTickets) -> Link:
-        """One that has just answered."""
+        """Returns a link that has just answered, probing or reconnecting if needed."""
         with trio.move_on_after(PROBE_S_MAX + CONNECT_S_MAX + STAGGER_S):
             async with self._connecting.setdefault(region.meta.id, trio.Lock()):
                 link = self.current(region)
@@ -98,14 +98,14 @@ class Links:
         raise Refused("no answer", Kind.UNAVAILABLE)
 
     def give_up(self, link: Link) -> None:
-        """Its calls go on. The next connection tries its voter last."""
+        """Stops using the link for new calls; running ones continue. The next connection tries its voter last."""
         self._failed[link.region_id] = link.address
         if self._current.get(link.region_id) is link:
             del self._current[link.region_id]
 
     async def connect(self, region: Region, own: RegionTickets) -> Link:
-        """To the first voter that answers and has a leader."""
-        if is_rehearsal(self._voter.store):  # the peer would take it for the original, which has moved
+        """Connects to the first voter that answers and has a leader."""
+        if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
         listed = {_place(each): each for each in (*region.fixed_addresses, *region.report.voters)}
         addresses = sorted(listed.values(), key=lambda each: each == self._failed.get(region.meta.id))
@@ -172,7 +172,7 @@ class Links:
         return link
 
     async def _certified(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
-        """The peer's CAs, and a certificate from the newest of them."""
+        """Returns the peer's CAs, and a client certificate from the newest of them."""
         ticket, request_pem = own.ticket, keys.certificate_request_pem(keys.load_private_key(own.key_pem))
         masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
         proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
@@ -205,12 +205,12 @@ class Links:
 
 
 def code_of(error: grpc.aio.AioRpcError) -> str:
-    """Empty unless a daemon refused the call."""
+    """Returns the error's refusal code, which is empty unless a daemon refused the call."""
     return next((str(value) for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")
 
 
 def failure_of(error: grpc.aio.AioRpcError) -> Refused:
-    """Of a call that a region makes for itself. gRPC's own words change from try to try, and are left out."""
+    """Converts the error of a region's own call to Refused. Omits gRPC's message, which varies between attempts."""
     if code := code_of(error):
         kind = Kind.DENIED if code in (REVOKED, EXPIRED) else Kind.UNAVAILABLE
         return Refused(printable(error.details() or code), kind, code[:32])
@@ -247,7 +247,7 @@ def _place(address: VoterAddress) -> str:
 
 
 def _at_join_port(refused: Refused) -> str:
-    """The messages of `ask` are for a host that joins."""
+    """Rewords an error of `ask`, whose messages are written for a joining host."""
     if isinstance(cause := refused.__cause__, OSError):
         return (cause.strerror or "it cannot be reached").lower()
     if refused.kind is Kind.DENIED:

@@ -1,4 +1,4 @@
-"""What this region tells its peers. Pure."""
+"""Builds the report that this region sends to its peers. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raft.store import Store
 
 
 def own_report(store: Store, peer_name: str) -> RegionReport:
-    """Each change of it is a write in that peer."""
+    """Returns the report for one peer. Each change to it causes a write in that peer."""
     cluster, ingress = cluster_of(store), _ingress_addresses(store)
     peer = store.table(Region).unique("name", peer_name)
     return RegionReport(
@@ -37,7 +37,7 @@ def own_report(store: Store, peer_name: str) -> RegionReport:
 
 
 def public_voters(store: Store) -> list[VoterAddress]:
-    """As seen from outside the cluster; first those that have a vote."""
+    """Returns the external addresses of hosts with the voter role, those that currently vote first."""
     stretched = is_stretched(cluster_of(store))
     nodes = sorted(store.table(objects.Node).where(has_voter_role), key=lambda node: (not node.voter, node.meta.name))
     found = [

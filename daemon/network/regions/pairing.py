@@ -34,7 +34,7 @@ from raft.store import Store
 INVITATION_VALID_MS_DEFAULT = 24 * HOUR_MS
 INVITATION_VALID_MS_MAX = 30 * 24 * HOUR_MS
 
-Seal = Callable[[Region, RegionTickets], None]  # puts them into the region
+Seal = Callable[[Region, RegionTickets], None]  # encrypts the tickets into the region
 
 
 def find_region(store: Store, name: str) -> Region:
@@ -74,7 +74,7 @@ def read_token(text: str) -> Ticket:
 
 
 def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal) -> api.RegionReply:
-    """On the joining side, before the other hears of it, so that any later leader can finish the pairing."""
+    """Stores a pairing on the joining side before the peer learns of it, so that any later leader can finish it."""
     name = _take_own_name(draft, terms.name)
     _make_room(draft, name, own.ticket)
     account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
@@ -88,7 +88,7 @@ def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: 
 
 
 def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal) -> None:
-    """On the inviting side, at the first exchange."""
+    """Completes a pairing on the inviting side, at the first exchange."""
     name, offered = cluster_of(draft.store).region, request.offered
     if not request.HasField("offered") or not invited.expires_unix_ms:
         raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
@@ -120,12 +120,12 @@ def new_region(ticket: Ticket, account_id: str, now_unix_ms: int) -> Region:
 
 
 def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
-    """A copy. Raises Refused."""
+    """Returns a copy of the region with the received report. Raises Refused."""
     after = deepcopy(region)
     if told.HasField("report"):
         after.report.CopyFrom(accepted(region, told.report))
         after.report_sha256 = told.report_sha256[:SHA256_BYTES]
-        if not region.HasField("report"):  # those that are only its voters' follow its reports from now on
+        if not region.HasField("report"):  # from now on, its voters' addresses come from its reports
             del after.fixed_addresses[:]
             after.fixed_addresses.extend(each for each in region.fixed_addresses if each not in after.report.voters)
     return after
@@ -146,7 +146,7 @@ def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionRep
 
 
 def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
-    """The revocation ends its open calls, and returns from the hosts if a backup from before is restored."""
+    """Removes a peer and revokes its account. That ends its open calls, and hosts reinstate it after a restore."""
     draft.delete(region)
     if (account := draft.store.get(Account, region.account_id)) is not None:
         add_revocation(draft, account, revocation_key)
@@ -154,7 +154,7 @@ def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
 
 
 def revoked_regions(store: Store) -> list[Region]:
-    """Whose account is gone, by `auth revoke` or after a restore."""
+    """Returns the regions whose account is revoked or gone, through `auth revoke` or a restore."""
     accounts = {region.meta.id: store.get(Account, region.account_id) for region in store.table(Region)}
     return [each for each in store.table(Region) if (own := accounts[each.meta.id]) is None or own.revoked_unix_ms]
 
@@ -212,7 +212,7 @@ def _check_ticket(ticket: Ticket) -> None:
 
 
 def _make_room(draft: Draft, own_name: str, ticket: Ticket) -> None:
-    """Deletes what is left of a pairing that the same cluster has ended. The refusals are read on either side."""
+    """Refuses conflicts and deletes leftovers of a pairing that the same cluster ended. Both sides see the messages."""
     store = draft.store
     name, regions = ticket.region, store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:

@@ -1,4 +1,4 @@
-"""Checks what a peer says of itself. Pure."""
+"""Validates the report that a peer sends about itself. Pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def digest_of(report: RegionReport) -> bytes:
 
 
 def accepted(region: Region, report: RegionReport) -> RegionReport:
-    """Without the entries that this build cannot use. Fields of later builds stay. Raises Refused."""
+    """Returns the report without entries that this build cannot use. Keeps fields of later builds. Raises Refused."""
     name = region.meta.name
     if report.ByteSize() > REPORT_BYTES_MAX:
         raise Refused(f"the report of region {name} is larger than {REPORT_BYTES_MAX >> 10} KiB", Kind.EXHAUSTED)
@@ -47,7 +47,7 @@ def accepted(region: Region, report: RegionReport) -> RegionReport:
 
 
 def emptied(report: RegionReport) -> RegionReport:
-    """Of a peer that has removed this region: only what is needed to ask it again."""
+    """Returns only what is needed to contact a peer again, for one that has removed this region."""
     return RegionReport(name=report.name, cluster_id=report.cluster_id, ca_pem=report.ca_pem, voters=report.voters)
 
 
@@ -57,7 +57,7 @@ def usable_addresses(addresses: Iterable[VoterAddress]) -> list[VoterAddress]:
 
 
 def _own_cas(region: Region, bundle_pem: bytes) -> bytes:
-    """A CA names its cluster, and no two peers have the same cluster. So none can pass off another's as its own."""
+    """Returns the CAs if all name the peer's cluster. No two peers share a cluster, so none can claim another's CA."""
     try:
         cas = x509.load_pem_x509_certificates(bundle_pem) if len(bundle_pem) <= CERTIFICATE_BYTES_MAX else []
         if cas and all(is_ca_of(each, region.cluster_id) for each in cas):
@@ -68,7 +68,7 @@ def _own_cas(region: Region, bundle_pem: bytes) -> bytes:
 
 
 def _is_remote(text: str) -> bool:
-    """A peer must not point this region's hosts or clients at themselves, or at a metadata service."""
+    """Returns whether an address is remote: peers must not point hosts or clients at loopback or metadata services."""
     if unicast_address_error(text) is not None:
         return False
     address = parse_address(text)

@@ -1,4 +1,4 @@
-"""What one exchange changes in a stored peer. Pure."""
+"""Computes how one exchange of reports changes a stored peer. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROUND_TRIP_STEP_SHARE_MIN = 0.25
 
 
 def after_answer(region: Region, reply: ExchangeReportsReply, samples_ms: Sequence[float], now_unix_ms: int) -> Region:
-    """Raises Refused."""
+    """Returns the region as updated by a successful exchange. Raises Refused."""
     after = with_report(region, reply)
     if not after.HasField("report"):
         raise Refused("it sent no report")

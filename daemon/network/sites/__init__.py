@@ -1,1 +1,1 @@
-"""Paths between the hosts of a stretched cluster: who is where, the tunnel between sites, and its relay."""
+"""Connects the hosts of a stretched cluster: tracks their paths, and manages the site tunnel and its relay."""

@@ -1,4 +1,4 @@
-"""Keeps this host's tunnel between sites as `Paths` says. In a cluster that is not stretched it only waits."""
+"""Keeps this host's tunnel between sites in sync with `Paths`. It is idle unless the cluster is stretched."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from proto.rules.paths import Path, site_address, zone_of
 
 logger = logging.getLogger(__name__)
 
-CHECK_S = 2.0  # the kernel does not report what becomes of a WireGuard device
+CHECK_S = 2.0  # the kernel sends no events for changes to a WireGuard device
 CHECK_SHARE_MAX, CHECK_S_MAX = 0.02, 60.0
-LINGER_S = 5.0  # a peer stays for so long, so that it hears why it is none any more: it was removed, say
+LINGER_S = 5.0  # a former peer is kept this long, so that it can learn why it was dropped (e.g. it was removed)
 
 
 async def _nothing(_node_ids: Collection[str]) -> None:
@@ -35,26 +35,26 @@ async def _nothing(_node_ids: Collection[str]) -> None:
 
 
 class TunnelAgent:
-    """`rerouted` is called with the ids of hosts that are reached at another address now."""
+    """Reconciles the tunnel, and calls `rerouted` with the ids of hosts that are now reached at another address."""
 
     def __init__(self, identity: Identity, paths: Paths, open_tunnel: Callable[[], SiteTunnel]) -> None:
-        self.problem = ""  # why this host reaches no other site, in words
+        self.problem = ""  # error message: why this host reaches no other site
         self.rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
         self._identity = identity
         self.paths = paths
         self._open_tunnel = open_tunnel
         self._tunnel: SiteTunnel | None = None
         self._nodes = Follower(node_key)
-        self._basis: object = None  # all that the peers were planned from, but the nodes
+        self._basis: object = None  # the inputs of the last plan, other than the nodes
         self._peers: Keyed[SitePeer] = Keyed(PEER_KEY)
-        self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by address inside: until when, who
+        self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by tunnel address: deadline and peer
         self._far: set[str] = set()
         self._saved: SiteRoster | None = None
         self._check_at_s = 0.0
         self._busy = trio.Lock()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Has started once nothing for other sites can leave in the clear. The device outlasts it."""
+        """Reconciles until cancelled; the device stays. Signals started once cross-site traffic cannot leak."""
         try:
             changed = self.paths.changed.next
             await self._pass()
@@ -70,7 +70,7 @@ class TunnelAgent:
                 self._tunnel.close()
 
     async def remove(self) -> None:
-        """This host leaves its cluster: the tunnel is not made again."""
+        """Removes the tunnel for good, when this host leaves its cluster."""
         await self._busy.acquire()
         await self._remove()
 

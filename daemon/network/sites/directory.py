@@ -1,4 +1,4 @@
-"""Where this host reaches each other one. In a cluster that is not stretched it holds nothing and changes nothing."""
+"""Tracks the address at which this host reaches each other host. It is empty unless the cluster is stretched."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def node_key(node: objects.Node) -> str:
 
 
 class Paths:
-    """By the host's view. A roster counts before that, until a leader has said something newer."""
+    """Derives paths from the host's view. A roster takes precedence until a leader has sent something newer."""
 
     def __init__(self, cluster_id: str, node_id: str, view: HostView, roster: SiteRoster | None) -> None:
         self.node_id = node_id
@@ -41,9 +41,10 @@ class Paths:
         return self.nodes.get(self.node_id)
 
     def address_of(self, node_id: str, address: str) -> str:
-        """At which this host reaches the one whose private address is `address`. Any thread may ask.
+        """Returns the address at which to reach the host whose private address is `address`. Thread-safe.
 
-        An unknown host gets an address that leads nowhere: its private one may be another machine's here."""
+        An unknown host gets an address that leads nowhere: its private one may be another machine's here.
+        """
         nodes = self.nodes
         if self.sites is None or node_id == self.node_id:
             return address
@@ -56,11 +57,11 @@ class Paths:
         return Path.DIRECT if (own := self.own) is None else path_between(own, node, True)
 
     def voters(self) -> list[objects.Node]:
-        """The other hosts with a vote."""
+        """Returns the other hosts that have a vote."""
         return [node for each in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(each))]
 
     def witnesses(self) -> list[objects.Node]:
-        """Where the voters are behind the relay: public hosts, which can tell when it was replaced."""
+        """Returns public hosts that can report a change of relay, if any voter is behind the relay."""
         if not any(self.path_to(node) is Path.RELAYED for node in self.voters()):
             return []
         return list(islice((node for node in self.nodes if node.public_address), WITNESSES_MAX))
@@ -70,7 +71,7 @@ class Paths:
         return roster_of(self._cluster_id, self.sites, [*self.voters(), relay, self.own])
 
     def follow(self) -> None:
-        """After each change of the view."""
+        """Updates the paths after a change of the view."""
         view = self._view
         cluster, told = view.cluster, view.told_since(self._position, "node")
         if cluster is None or view.position == self._position:
@@ -89,20 +90,20 @@ class Paths:
             self._take(filter(None, now.values()), filter(None, map(self.nodes.get, now)))
 
     def learn(self, roster: SiteRoster) -> None:
-        """What the leader says outside of a session."""
+        """Adopts a roster that the leader sent outside of a session."""
         if roster != self.roster():
             self._roster = roster
             self._read_all()
 
     def learn_relay(self, node_id: str) -> None:
-        """What any host that knows the leader says, while this one has no session."""
+        """Adopts the relay reported by any host that knows the leader, while this one has no session."""
         relay = self.nodes.get(node_id)
         if self.sites is not None and relay is not None and relay.public_address and self.witnesses():
             sites = objects.Sites(relay_node_id=node_id)
             self.learn(roster_of(self._cluster_id, sites, [*self.voters(), relay, self.own]))
 
     def learn_missing(self, nodes: Iterable[objects.Node]) -> None:
-        """Voters that this host's part in consensus has heard of, and its session has not."""
+        """Adds voters that this host knows from Raft but not yet from its session."""
         if self.sites is not None and (missing := [node for node in nodes if self.nodes.get(node.meta.id) is None]):
             self._take(missing, ())
 

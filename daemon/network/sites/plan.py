@@ -1,4 +1,4 @@
-"""Whom a host's tunnel between sites has as peers. Pure."""
+"""Decides which peers a host's tunnel between sites has. Pure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ KEEPALIVE_SECONDS = 15
 
 
 def peer_of(own: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | None:
-    """None where the two have no tunnel of their own.
+    """Returns the tunnel peer for `node`, or None if the two hosts have no tunnel of their own.
 
-    A host without a public address sends all that no other peer takes to the relay, and takes that from it. So both
-    ends of a path must use the same one, also where it is in their own zone."""
+    A host without a public address exchanges all traffic that matches no other peer with the relay. So both ends of
+    a path must use the same relay, even if it is in their own zone.
+    """
     path, dials = path_between(own, node, True), not own.public_address
     to_relay = dials and node.meta.id == relay_id
     for_relay = not node.public_address and own.meta.id == relay_id

@@ -1,4 +1,4 @@
-"""Which public host relays between hosts that have no public address. Pure."""
+"""Chooses the public host that relays between hosts without a public address. Pure."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ RELAY_LABEL = "relay"  # "true": before all others; "false": only where no other
 
 
 def plan_relay(draft: Draft) -> None:
-    """The relay stays until a better one is there, since a change costs the packets under way.
+    """Chooses the relay. The current one stays until there is a better one, since a change drops packets in flight.
 
-    A cluster with several zones stays stretched without a public host: else they would send to each other in the clear.
+    A cluster with several zones stays stretched even without a public host, or its zones would talk unencrypted.
     """
     store = draft.store
     nodes = store.table(objects.Node)
@@ -41,7 +41,7 @@ def _is_preferred(node: objects.Node) -> bool:
 
 
 def _unreached(store: Store) -> set[str]:
-    """Ids of hosts that most of those without a public address cannot probe: a firewall is closed, say."""
+    """Returns the ids of hosts that most private hosts fail to probe, for example because of a firewall."""
     nodes = store.table(objects.Node)
     votes = Counter(
         each.node_id for node in nodes.where(_complains) for each in node.conditions if each.kind == UNDERLAY_PATH
@@ -59,7 +59,7 @@ def _complains(node: objects.Node) -> bool:
 
 
 def _drawbacks(unreached: Container[str], node: objects.Node) -> tuple[bool, ...]:
-    """The worst first. A host whose daemon is silent still forwards."""
+    """Returns a node's drawbacks as a relay, worst first. A host whose daemon is silent still forwards packets."""
     return (
         node.state not in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT),
         node.meta.id in unreached,

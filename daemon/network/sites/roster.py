@@ -1,5 +1,5 @@
-"""The roster: the few nodes that a host needs to build its tunnel to the leader. It comes with the join, and is kept
-beside the host's keys. Only hosts of a stretched cluster have the file."""
+"""Builds and stores the roster: the few nodes that a host needs for its tunnel to the leader. A host receives it on
+joining and keeps it beside its keys. Only hosts of a stretched cluster have the file."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ logger = logging.getLogger(__name__)
 
 
 def roster_of(cluster_id: str, sites: objects.Sites | None, nodes: Iterable[objects.Node | None]) -> SiteRoster:
-    """Of two nodes with the same id, the later counts."""
+    """Builds a roster. Of two nodes with the same id, the later wins."""
     by_id = {node.meta.id: node for node in nodes if node is not None and sites is not None}
     return SiteRoster(cluster_id=cluster_id, sites=sites, nodes=[_brief(by_id[each]) for each in sorted(by_id)])
 
 
 def stored_roster(store: Store, own: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:
-    """For the host `own`. `cluster`: as it is about to be stored."""
+    """Builds the roster for host `own` from the store. `cluster` is a version that is about to be stored."""
     cluster = cluster or cluster_of(store)
     if not is_stretched(cluster):
         return roster_of(cluster.meta.id, None, ())
@@ -58,7 +58,7 @@ def _brief(node: objects.Node) -> objects.Node:
 
 
 def load_roster(folder: Path, cluster_id: str) -> SiteRoster | None:
-    """None where there is none that can be used: the host's saved state then says the same, a little later."""
+    """Returns the saved roster, or None if it is unusable: the host's saved state then supplies the same, later."""
     try:
         roster = SiteRoster.FromString((folder / ROSTER_FILE).read_bytes())
     except FileNotFoundError:
@@ -70,7 +70,7 @@ def load_roster(folder: Path, cluster_id: str) -> SiteRoster | None:
 
 
 def save_roster(folder: Path, roster: SiteRoster) -> None:
-    """Raises OSError."""
+    """Writes the roster, or deletes the file if the cluster is not stretched. Raises OSError."""
     if roster.HasField("sites"):
         durable.write(folder / ROSTER_FILE, roster.SerializeToString(), 0o600)
     else:

@@ -1,1 +1,1 @@
-"""What operators and other hosts ask of a daemon."""
+"""Handles the API calls that operators and other hosts make to a daemon."""

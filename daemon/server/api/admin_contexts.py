@@ -1,4 +1,4 @@
-"""Root's way back in: a voter signs an admin's certificate on its own, and has the leader record it when it can."""
+"""Lets root regain access: a voter signs an admin certificate alone, and has the leader record it when it can."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _RECORD_ADMIN = Method.of(CONTROL.methods_by_name["RecordAdmin"])
 
 
 async def create_context(voter: VoterContext, request: CreateContextRequest) -> CreateContextReply:
-    """Needs no leader. Raises Refused."""
+    """Issues an admin certificate, even without a leader. Raises Refused."""
     try:
         key = requested_key(request.request_pem)
     except ValueError as error:
@@ -68,7 +68,7 @@ async def record_new_admins(voter: VoterContext) -> None:
 
 
 async def _record(voter: VoterContext, admin: RecordAdminRequest) -> None:
-    """As a call of root through the control API, so that it is audited like any other. Raises Refused."""
+    """Records the admin through the control API as root, so that it is audited like any call. Raises Refused."""
     if level_of(voter.store) < ACCESS_LEVEL:
         raise Refused("some hosts run an older build", Kind.NOT_POSSIBLE)
     if (leader := voter.leader()) is None:

@@ -1,4 +1,4 @@
-"""The first process of a task's container, between its gRPC stream and the runtime: for who ran it, or looks on."""
+"""Connects a gRPC stream to the main process of a task's container, for the client that ran it or an observer."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from runtime.errors import NotFound
 from runtime.exec.attach import AttachSession
 from runtime.runtime import Runtime
 
-TASK_NEWS_S_MAX = 5.0  # who asks may have heard of the task before its host
+TASK_NEWS_S_MAX = 5.0  # the caller may learn of the task before its host does
 POLL_INTERVAL_S = 0.05
 NO_CONTAINER = 125  # the exit code, as docker has it
 VISIT_END_S_MAX = 3.0
-END_S_MAX = 10.0  # from the end of what it writes to that of the process
+END_S_MAX = 10.0  # from the end of the output until the process exits
 
 
 async def serve_attach(
@@ -30,9 +30,9 @@ async def serve_attach(
     receive: Receive,
     send: Send,
 ) -> None:
-    """Until the process ends, or the caller disappears, which ends the task. `known`: whether the host has a task."""
+    """Streams until the process ends; a disconnect ends the task. `known` tells whether the host has a task."""
     with trio.move_on_after(TASK_NEWS_S_MAX):
-        while not known(start.task_id):  # noqa: ASYNC110 the view tells nobody of single tasks
+        while not known(start.task_id):  # noqa: ASYNC110 the view has no events for single tasks
             await trio.sleep(POLL_INTERVAL_S)
     if not known(start.task_id):
         raise Refused("the task is no longer on its host", Kind.NOT_FOUND)
@@ -59,7 +59,7 @@ async def serve_attach(
 
 
 async def serve_visit(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
-    """To a task that runs, and goes on when the caller leaves. Its input stays open: others may write to it."""
+    """Attaches to a running task, which continues when the caller leaves. Its stdin stays open for other clients."""
     try:
         session = runtime.attach(start.task_id, visiting=True)
     except NotFound as error:
@@ -72,7 +72,7 @@ async def serve_visit(runtime: Runtime, start: ExecStart, receive: Receive, send
                 return message
 
     try:
-        if start.tty and start.size.columns:  # twice: a program that fills the screen draws it anew
+        if start.tty and start.size.columns:  # resize twice, so that a full-screen program redraws
             await session.resize(start.size.columns, start.size.rows + 1)
             await session.resize(start.size.columns, start.size.rows)
         async with trio.open_nursery() as nursery:
@@ -114,7 +114,7 @@ async def _tell_problem(attachment: Attachment, send: Send) -> None:
 async def _serve(
     session: AttachSession, attachment: Attachment, start: ExecStart, receive: Receive, send: Send
 ) -> bool:
-    """Whether the process has ended."""
+    """Streams the process's input and output, and returns whether it has ended."""
     if start.tty and start.size.columns:
         await session.resize(start.size.columns, start.size.rows)
     attachment.attached.set()

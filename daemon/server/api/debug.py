@@ -1,4 +1,4 @@
-"""A toolbox container beside a task, between its gRPC stream and the runtime."""
+"""Connects a gRPC stream to a toolbox container that runs beside a task."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from daemon.server.api.exec import feed, tell_not_started
 from proto.host_pb2 import ExecOutput, ExecStart
 from runtime.errors import CannotStart, NotFound, RuntimeFailure
 
-END_S_MAX = 10.0  # from the end of what it writes to that of the process
+END_S_MAX = 10.0  # from the end of the output until the process exits
 EXIT_CODE_KILLED = 137
 
 
 async def serve_debug(containers: DebugContainers, start: ExecStart, receive: Receive, send: Send) -> None:
-    """Until its first process ends; a caller that disappears ends it. Raises Refused."""
+    """Runs a debug container until its main process ends or the caller disconnects. Raises Refused."""
     try:
         container_id = await containers.make(start, lambda _: None)
         try:
@@ -32,7 +32,7 @@ async def serve_debug(containers: DebugContainers, start: ExecStart, receive: Re
 
 
 async def _serve(containers: DebugContainers, container_id: str, start: ExecStart, receive: Receive, send: Send) -> int:
-    """Its exit code."""
+    """Starts the container, streams its input and output, and returns its exit code."""
     session = containers.runtime.attach(container_id)
     try:
         if start.tty and start.size.columns:

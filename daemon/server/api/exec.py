@@ -1,4 +1,4 @@
-"""A process in a container, between its gRPC stream and the runtime."""
+"""Connects a gRPC stream to a process that it starts in a container."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from runtime.exec.attach import AttachSession
 from runtime.exec.exec import ExecSession
 from runtime.runtime import Runtime
 
-NOT_FOUND, NOT_STARTED = 127, 126  # as a shell has it: a command that is not there, one that does not run
+NOT_FOUND, NOT_STARTED = 127, 126  # a shell's exit codes for a missing and for a non-executable command
 
 
 async def serve_exec(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
-    """Runs what `start` asks for until it ends; a caller that disappears ends it."""
+    """Runs the command in `start` until it ends. If the caller disconnects, the process is ended."""
     try:
         session = await runtime.exec(
             start.task_id,
@@ -46,17 +46,17 @@ async def serve_exec(runtime: Runtime, start: ExecStart, receive: Receive, send:
 
 
 async def tell_not_started(error: CannotStart, send: Send) -> None:
-    """Why there is no process, and the exit code that a shell would give."""
+    """Sends the reason why the process did not start, and the exit code that a shell would give."""
     await send(ExecOutput(stderr=f"{error}\n".encode()))
     await send(ExecOutput(exit_code=NOT_FOUND if error.missing else NOT_STARTED))
 
 
 async def feed(session: ExecSession | AttachSession, receive: Receive) -> None:
-    """Passes on what the caller says to the process, until cancelled or there is no more."""
+    """Forwards the caller's input, resizes and signals to the process, until cancelled or the stream ends."""
     while (message := await receive()) is not None:
         match message.WhichOneof("input"):
             case "stdin":
-                with contextlib.suppress(BrokenPipeError):  # it reads no more: its end and its exit code come
+                with contextlib.suppress(BrokenPipeError):  # it stopped reading; its exit code still follows
                     await session.send_stdin(message.stdin)
             case "resize":
                 await session.resize(message.resize.columns, message.resize.rows)

@@ -1,4 +1,4 @@
-"""The whole of stored objects by kind and name, without what is secret. Pure."""
+"""Returns complete stored objects by kind and name, without their secret fields. Pure."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ Finder = Callable[[Store, str], Iterable[Message]]
 
 
 def inspect(store: Store, request: control.InspectRequest) -> control.InspectReply:
-    """All objects of that kind which the name means; with an empty name all of a kind that has no finder of its own.
-    Raises Refused where there is none of the name, or no such kind."""
+    """Returns the objects of a kind that match the name. An empty name matches all, unless the kind has its own
+    finder. Raises Refused if the name or the kind is unknown."""
     row = WORDS.get(request.kind)
     if row is None:
         raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(WORDS))}")
@@ -36,7 +36,7 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
 
 
 def _named(store: Store, table: str, name: str) -> Iterable[Message]:
-    """By id, by NAME, by APP/NAME where it belongs to an app, or as files of other apps call it."""
+    """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table
     return [each for each in store.table(kind.message) if not name or name in _names(each)]
@@ -72,7 +72,7 @@ def _file(kind: objects.FileKind.ValueType) -> Finder:
     return find
 
 
-# Kinds that have more names than others.
+# Kinds with their own rules for resolving a name.
 _FINDERS: dict[str, Finder] = {
     "app": lambda store, name: [lookup.find_app(store, name)],
     "service": lambda store, name: lookup.find_services(store, name) if name else [],

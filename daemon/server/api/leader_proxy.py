@@ -1,10 +1,10 @@
-"""Operators may talk to any voter: one that does not lead passes their calls on to the one that does.
+"""Forwards operators' calls from any voter to the leader.
 
-The message bytes go through unread. The leader trusts the name of the operator that a voter passes on, because only a
-host of this cluster can call it with a node's certificate.
+The message bytes go through unread. The leader trusts the operator name that a voter forwards, because only a host
+of this cluster can call it with a node's certificate.
 
-A host that freezes while it leads keeps its connections. A call to it is given up once another host leads, and made
-again there where that does no harm. A call that cannot be made twice waits for a leader that answers.
+A leader that freezes keeps its connections open. A call to it is abandoned once another host leads, and retried
+there if that is safe. A call that cannot be repeated waits for a leader that answers.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from proto.rules.metadata import REGION, TENANT
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
 POLL_INTERVAL_S = 0.05
-WATCH_S = 0.25  # between looks at who leads while a call is under way
-ANSWER_S_MAX = 2.0  # of a host that works
+WATCH_S = 0.25  # between checks of who leads while a call is in progress
+ANSWER_S_MAX = 2.0  # within which a healthy host answers
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 OVERTAKEN = (
@@ -51,7 +51,7 @@ class Forwarder:
         peers: Peers,
         node_id: str,
     ) -> None:
-        """`fault` says why this host takes no part in consensus; empty where it does."""
+        """Takes `fault`, which returns why this host takes no part in consensus, or "" if it does."""
         self._leads = leads
         self._fault = fault
         self._leader = leader
@@ -60,14 +60,14 @@ class Forwarder:
         self._lost_s: float | None = None  # since when nobody is known to lead
 
     def leader_heard(self) -> None:
-        """The next time without a leader is another one, also if no call has come in between."""
+        """Resets the leaderless timer, so that the next outage is timed separately even if no call comes between."""
         self._lost_s = None
 
     async def redirect(
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
-        """False: run it here. Raises Refused where nobody leads, AioRpcError with the leader's refusal."""
-        failed_s: float | None = None  # when the first try did
+        """Forwards a call, or returns False to run it here. Raises Refused without a leader, or its AioRpcError."""
+        failed_s: float | None = None  # when the first attempt failed
         patient_until_s = trio.current_time() + ELECTION_S_MAX
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
             once = not method.is_repeatable(request)
@@ -93,8 +93,8 @@ class Forwarder:
         return False
 
     async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
-        """Whether the work came to its end; else `leader` is frozen, and another host leads or, with `needs_leader`,
-        none that this host can reach."""
+        """Runs `work` and returns whether it finished. Abandons it if `leader` is frozen and another host leads or,
+        with `needs_leader`, this host can reach no leader."""
         failure: Exception | None = None
         ended = False
         async with trio.open_nursery() as nursery:
@@ -122,7 +122,7 @@ class Forwarder:
         return self._leads() or (known is not None and known.node_id != leader.node_id)
 
     async def _still_leads(self, leader: Leader) -> bool:
-        """By its own word: this host learns of a leader's end a moment later. A refusal is left to the call itself."""
+        """Asks the leader whether it still leads, as this host learns that late. Leaves refusals to the call."""
         try:
             return (await self._ask_who_leads(leader)).node_id == leader.node_id
         except grpc.aio.AioRpcError as error:
@@ -166,8 +166,10 @@ class Forwarder:
             await send(reply)
 
     async def _awaited_leader(self, here_only: bool) -> Leader | None:
-        """Who leads; None: this host. Raises Refused where nobody does, when there has been time to elect somebody.
-        `here_only`: another host has passed the call on, so it goes no further."""
+        """Returns the leader, or None for this host. Raises Refused if none is elected in time.
+
+        `here_only` means that another host has forwarded the call, so it goes no further.
+        """
         while True:
             if self._leads():
                 self._lost_s = None

@@ -12,7 +12,7 @@ from proto import host_pb2 as host
 
 
 class Source:
-    """The lines of one task, the next ones at hand. Lines are taken in the order of their keys."""
+    """Buffers the next log lines of one task. Lines are taken in the order of their keys."""
 
     def __init__(
         self,
@@ -21,7 +21,7 @@ class Source:
         silent: host.LogChunk | None,
         newest_first: bool,
     ) -> None:
-        """`silent`: what ends this log where its host does not answer in time."""
+        """Takes `silent`, the chunk that ends this log if its host does not answer in time."""
         self._channel = channel
         self._answer_s_max = answer_s_max
         self._silent = silent
@@ -33,7 +33,7 @@ class Source:
 
     @property
     def key(self) -> float:
-        """Of the next line, or of how far a search has come without a hit."""
+        """Returns the sort key of the next line, or of the position that a search has reached without a match."""
         return self._next_group()[1] if self.has_lines else self._reached
 
     @property
@@ -41,7 +41,7 @@ class Source:
         return self._place < len(self._chunk.lines)
 
     async def fill(self) -> bool:
-        """Takes the next message where no line is at hand. False: no more comes."""
+        """Receives the next chunk if no line is buffered. Returns False at the end of the log."""
         if self.has_lines or self._ended:
             return self.has_lines
         chunk, self._ended = self._silent, True
@@ -60,7 +60,7 @@ class Source:
         return True
 
     def take(self, until: float) -> host.LogChunk:
-        """The lines up to that key, at least one."""
+        """Removes and returns the lines up to the key `until`, at least one."""
         start, chunk = self._place, self._chunk
         while self.has_lines:
             end, key = self._next_group()
@@ -73,8 +73,8 @@ class Source:
         return taken
 
     def _next_group(self) -> tuple[int, float]:
-        """Its end and key. Newest first, a hit stays with its context. Notes, which have no time, count as the
-        newest: a reader that stops after the first hits has seen them."""
+        """Returns the end and key of the next group. In newest-first order, a match stays with its context. Notices
+        have no time and count as newest, so a reader that stops after the first matches has seen them."""
         lines, end = self._chunk.lines, self._place + 1
         unix_ns = lines[self._place].unix_ns
         if self._sign < 0 and lines[self._place].begins_group:

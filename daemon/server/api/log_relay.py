@@ -1,4 +1,4 @@
-"""What tasks wrote, from their hosts to an operator: all that there is in the order of its times, then what comes."""
+"""Relays task logs from their hosts to an operator: existing lines in time order, then new ones as they arrive."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ logger = logging.getLogger(__name__)
 TASKS_MAX = 200
 STREAMS_PER_TASK = 0.5  # of a limited caller's quota
 FOLLOW_POLL_S = 1.0
-OUTAGE_SAID_S = 5.0  # a daemon that is only restarted is not worth a word
+OUTAGE_SAID_S = 5.0  # shorter outages, such as a daemon restart, are not reported
 ANSWER_S_MAX = 10.0
-FIRST_ANSWER_S_MAX = 2.0  # where what comes is waited for: a host that is silent holds up the others no longer
+FIRST_ANSWER_S_MAX = 2.0  # when following: the longest that a silent host delays the others
 PassOn = Callable[[host.LogChunk], Awaitable[None]]
 
 
 class LogRelay:
-    """One request for logs; runs on any voter."""
+    """Serves one request for logs, on any voter."""
 
     def __init__(
         self, context: VoterContext, store: Store, request: control.LogsRequest, send: Send, meter: Meter
@@ -52,14 +52,14 @@ class LogRelay:
         self._request = request
         self._send = send
         self._lock = trio.Lock()
-        self._places: dict[str, LogPlace] = {}  # by task, of what was merged and is to go on
+        self._places: dict[str, LogPlace] = {}  # by task: where following resumes after the merge
         self._search: log_search.Search | None = None
         self._scanned_ns: dict[str, int] = {}  # by task
-        self._gone: list[objects.Task] = []  # tasks that have ended, and their logs are no more
+        self._gone: list[objects.Task] = []  # ended tasks whose logs are gone
         self._unlogged: set[str] = set()  # ids of tasks whose logging has the driver none
 
     async def run(self) -> None:
-        """Until all was sent. Raises Refused where a target is nothing."""
+        """Sends all requested logs. Raises Refused if a target does not exist."""
         names = dict.fromkeys(filter(None, (self._request.target, *self._request.targets)))
         if len(names) > TASKS_MAX:
             raise Refused(f"logs are read of at most {TASKS_MAX} apps, services or tasks at once")
@@ -77,7 +77,7 @@ class LogRelay:
             await self._merge(tasks)
 
     def _find(self, targets: Sequence[_Target]) -> list[objects.Task]:
-        """Reads their specs at once, since a task may be deleted with its revision while its log is read."""
+        """Returns the tasks. Reads their specs now, since a task and its revision may be deleted while it streams."""
         tasks, none = _tasks_of(self._store, targets), objects.Logging.DRIVER_NONE
         self._unlogged = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == none}
         return tasks
@@ -96,7 +96,7 @@ class LogRelay:
 
         async with trio.open_nursery() as nursery:
             while True:
-                # Where the caller's streams do not suffice for all, those go first of which nothing was shown yet.
+                # Tasks with no output shown yet go first, in case the caller's stream quota runs out.
                 for task in sorted(tasks, key=lambda each: each.meta.id in self._places):
                     if task.meta.id not in following:
                         following.add(task.meta.id)
@@ -119,7 +119,7 @@ class LogRelay:
                 await self._send(chunk)
 
     async def _merge(self, tasks: list[objects.Task]) -> None:
-        """All that there is, in the order of time."""
+        """Sends the existing lines of all tasks in time order."""
         going_on = self._request.follow
         sources: list[Source] = []
         async with trio.open_nursery() as nursery:
@@ -153,7 +153,7 @@ class LogRelay:
                 await self._log(task, self._request.tail_lines, channel.send, follow=False)
 
     async def _log(self, task: objects.Task, tail_lines: int, forward_to: PassOn, *, follow: bool) -> None:
-        """Until the log ends; where it is followed, over restarts of its host's daemon."""
+        """Relays one task's log until it ends. When following, reconnects after restarts of its host's daemon."""
         request = self._request
         place = self._places.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
         ask = host.ReadLogRequest(
@@ -179,7 +179,7 @@ class LogRelay:
                 self._gone.append(task)
                 return
             if request.follow and not follow and not ended(task):
-                return  # what keeps its log away is said when it is followed
+                return  # the error is reported later, when the log is followed
             if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
                 await forward_to(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
@@ -193,7 +193,7 @@ class LogRelay:
             self._go_on(ask, place)
 
     def _go_on(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
-        """Asks for what follows that place, where something was read or searched before."""
+        """Updates the request to resume after `place`, if anything was read or searched before."""
         read_unix_ms = place.begin_again()
         if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(ask.task_id)):
             # Lines of that millisecond may be before the tail.
@@ -202,7 +202,7 @@ class LogRelay:
             ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
 
     def _note(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
-        """To the operator, where the log should be: a line without a time."""
+        """Returns a notice for the operator, as a log line without a time."""
         line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
         chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
         chunk.searched = self._search is not None
@@ -217,7 +217,7 @@ class LogRelay:
     async def _read(
         self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: PassOn
     ) -> tuple[Refused | None, bool]:
-        """Why it ended before its end, and whether there was an answer."""
+        """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
         heard, held = False, ExitStack()
         try:
             if task.meta.id in self._unlogged:
@@ -256,7 +256,7 @@ class LogRelay:
         return Refused(f"the log ends here: host {name} does not answer: {reason}", Kind.UNAVAILABLE)
 
     async def _searched(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
-        """A host of an older build sends all lines. Raises Refused where they cannot be searched here."""
+        """Filters the lines here if an older host sent them all. Raises Refused if that is not possible."""
         search = self._search
         if search is None or chunk.searched:
             return chunk.lines
@@ -274,7 +274,7 @@ async def _checked(request: control.LogsRequest) -> log_search.Search:
 
 @dataclass(frozen=True)
 class _Target:
-    """What a name meant when the call began. Its tasks are then found by index, in those apps alone."""
+    """Holds what a name resolved to when the call began. Its tasks are then found by index, in those apps alone."""
 
     apps: Collection[tuple[str, str]]  # tenant and name
     services: Collection[str] = ()  # by name; empty: all
@@ -295,7 +295,7 @@ class _Target:
 
 
 def _target(store: Store, name: str) -> _Target:
-    """Of a task, service or app. Raises Refused."""
+    """Resolves the name of a task, service or app. Raises Refused."""
     try:
         tasks = lookup.find_tasks(store, name)
     except Refused as refused:
@@ -314,6 +314,6 @@ def _target(store: Store, name: str) -> _Target:
 
 
 def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:
-    """Those that have had a host, each once, the oldest first."""
+    """Returns the targets' distinct tasks that were assigned to a host, oldest first."""
     found = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
     return sorted(found.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))

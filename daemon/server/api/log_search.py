@@ -1,4 +1,4 @@
-"""A host's answer to a search of one task's log."""
+"""Serves a search of one task's log on its host."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from runtime.logs.scan import Step
 from runtime.logs.searching import Searches
 
 LOG_LINES_MAX = 500  # in one message
-LOG_BYTES_MAX = 64 << 10  # the same, and one line or group
-BEAT_S = 1.0  # tells a search that waits for its turn from a host that is gone
+LOG_BYTES_MAX = 64 << 10  # in one message; may be exceeded by one line or group
+BEAT_S = 1.0  # heartbeat interval: distinguishes a queued search from a dead host
 
 
 async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogRequest, send: Send) -> None:
-    """Also says how far the search has come, so that hits of other tasks need not wait for its end."""
+    """Streams the matches and the search's progress, so that matches of other tasks need not wait for its end."""
     lock = trio.Lock()
 
     async def answer(lines: list[host.LogLine], scanned_unix_ns: int = 0) -> None:

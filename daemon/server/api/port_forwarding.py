@@ -1,4 +1,4 @@
-"""One forwarded TCP connection between its gRPC stream and a socket in the task's network namespace."""
+"""Forwards a TCP connection between a gRPC stream and a socket in the task's network namespace."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ LOOPBACK = ("127.0.0.1", "::1")
 
 
 class Forwarding:
-    """Of one host."""
+    """Serves and limits the forwarded connections of one host."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._going_on = 0
 
     async def serve(self, start: ForwardStart, receive: Receive, send: Send) -> None:
-        """Until both sides have ended, or one of them has gone away. Raises Refused, NotFound."""
+        """Forwards data until both sides have finished or one disconnects. Raises Refused, NotFound."""
         if self._going_on >= CONNECTIONS_MAX:
             raise Refused(f"the task's host forwards {CONNECTIONS_MAX} connections already", Kind.EXHAUSTED)
         if not 0 < start.port < 1 << 16:
@@ -50,7 +50,7 @@ class Forwarding:
         except NetworkError as error:
             raise Refused(f"port {start.port} of the task takes no connection ({error})", Kind.NOT_POSSIBLE) from error
         try:
-            if await self._runtime.first_process(start.task_id) != process_id:  # whose number was used again meanwhile
+            if await self._runtime.first_process(start.task_id) != process_id:  # its PID may have been reused
                 raise Refused("the task is no longer running", Kind.NOT_POSSIBLE)
         except BaseException:
             await trio.aclose_forcefully(stream)
@@ -59,7 +59,7 @@ class Forwarding:
 
 
 async def _up(stream: trio.SocketStream, receive: Receive) -> bool:
-    """Towards the task; False where the client or the task broke off."""
+    """Copies data from the client to the task. Returns False if either side broke off."""
     while True:
         message: ForwardInput | None = await receive()
         if message is None:

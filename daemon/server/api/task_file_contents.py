@@ -1,4 +1,4 @@
-"""What a host gets of the secrets and configs of its own tasks, in the clear. Only on hosts with the cluster key."""
+"""Decrypts the secrets and configs of a host's own tasks for it. Runs only on hosts with the cluster key."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from raft.store import Store
 def read_contents(
     store: Store, cluster_id: str, cluster_key: bytes | None, node_id: str, task_id: str
 ) -> ReadTaskFilesReply:
-    """For the host `node_id`, in the order of the task's spec. Raises Refused: UNAVAILABLE where this store may be
-    behind, DENIED for another host's task, NOT_FOUND where a version is not there any more."""
+    """Returns a task's files for host `node_id`, in the order of its spec. Raises Refused: UNAVAILABLE if this store
+    may be behind, DENIED for another host's task, NOT_FOUND if a version no longer exists."""
     if store.get(objects.Node, node_id) is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
     task = store.get(objects.Task, task_id)

@@ -1,1 +1,1 @@
-"""Programs that change DNS records and addresses at providers: how they are run, and those that ship with Fairway."""
+"""Runs the programs that change DNS records and addresses at providers, and contains the built-in ones."""

@@ -1,4 +1,4 @@
-"""DNS records at Cloudflare (developers.cloudflare.com/api, version 4). Tested only against a stand-in."""
+"""Manages DNS records at Cloudflare (developers.cloudflare.com/api, version 4). Tested only against a mock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Hook:
         self._api = WebApi(variables.get("CLOUDFLARE_BASE_URL", URL), variables["CLOUDFLARE_API_TOKEN"], _error_of)
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """A batch deletes first, and spreads record by record. So what is to go has a batch of its own."""
+        """Replaces the records. Deletions get a later batch, since a batch deletes first and propagates per record."""
         path, present = self._records(name)
         batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
         proxied = any(each.get("proxied") for each in present if each["type"] in records)

@@ -1,4 +1,4 @@
-"""Floating IPs and DNS records in the Hetzner Cloud (docs.hetzner.cloud). Tested only against a stand-in."""
+"""Manages Floating IPs and DNS records in the Hetzner Cloud (docs.hetzner.cloud). Tested only against a mock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Hook:
         self._api = WebApi(variables.get("HCLOUD_ENDPOINT", URL), variables["HCLOUD_TOKEN"], _error_of)
 
     def assign(self, address: str, host: str, host_address: str) -> None:
-        """A Floating IP of version 6 is a whole /64."""
+        """Assigns the Floating IP that contains `address` to the host. An IPv6 Floating IP is a whole /64."""
         wanted = ipaddress.ip_address(address)
         floating = next(
             (each for each in self._all("floating_ips") if wanted in ipaddress.ip_network(each["ip"])), None
@@ -39,7 +39,7 @@ class Hook:
             self._act("POST", f"{actions}/assign", {"server": server})
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """Each type is an RRSet of its own. One that goes comes last."""
+        """Replaces the records, one RRSet per type. Deletions come last."""
         (rrsets, label), ttl_s = self._place(name), max(ttl_s, TTL_S_MIN)
         for kind, values in sorted(records.items(), key=lambda each: not each[1]):
             path = f"{rrsets}/{label}/{kind}"
@@ -70,7 +70,7 @@ class Hook:
         return int(found[0])
 
     def _place(self, name: str) -> tuple[str, str]:
-        """The path of its zone's RRSets, and its name there."""
+        """Returns the API path of the zone's RRSets, and the name relative to that zone."""
         for zone in possible_zones(name):
             for found in self._api.get("/zones", name=zone)["zones"]:
                 return f"/zones/{found['id']}/rrsets", name.removesuffix(zone).removesuffix(".") or "@"
@@ -92,7 +92,7 @@ class Hook:
                 return
 
     def _act(self, method: str, path: str, body: object = None) -> None:
-        """Returns when the action has ended."""
+        """Starts an API action and waits until it ends."""
         action = self._api.call(method, path, json=body)["action"]
         for _ in range(POLLS_MAX):
             if action["status"] == "success":

@@ -1,4 +1,4 @@
-"""The process of a hook that ships with Fairway: `HOOK VERB ARGUMENT...`, as docs/addresses.md describes it."""
+"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as docs/addresses.md describes it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from daemon.network.addresses.hooks.provider import Failure, Provider
 
 
 def main(*arguments: str) -> None:
-    """Prints the answer, or why there is none."""
+    """Prints the hook's output, or the reason for its failure."""
     try:
         sys.stdout.writelines(f"{line}\n" for line in run_verb(arguments, os.environ))
         return
@@ -19,7 +19,7 @@ def main(*arguments: str) -> None:
         reason = str(failure)
     except Exception as error:  # its text may contain a credential
         reason = f"unexpected {type(error).__name__}"
-    for name, value in os.environ.items():  # servers repeat what they were sent
+    for name, value in os.environ.items():  # servers may echo credentials in errors
         if value and name.endswith(("_TOKEN", "_KEY")):
             reason = reason.replace(value, name)
     sys.stdout.write(reason)
@@ -27,7 +27,7 @@ def main(*arguments: str) -> None:
 
 
 def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str]:
-    """Raises Failure."""
+    """Runs one verb of a hook and returns its output lines. Raises Failure."""
     hook, verb, subject, *values = arguments
     made = importlib.import_module(f"daemon.network.addresses.hooks.{hook}").Hook(variables)
     if verb == "assign":

@@ -1,4 +1,4 @@
-"""What the hooks that ship with Fairway have in common."""
+"""Defines the interface and helpers that the built-in hooks share."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ Records = Mapping[str, Sequence[str]]  # values by type; those of TXT without qu
 
 
 class Failure(Exception):
-    """Its text is shown to operators."""
+    """Reports a hook's failure with a message that is shown to operators."""
 
 
 class Provider(Protocol):
-    """Made from the hook's variables. Names have no dot at their end. Methods raise Failure."""
+    """Manages DNS records, configured by the hook's variables. Names have no trailing dot. Methods raise Failure."""
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """Leaves other types alone. The name never is without records meanwhile."""
+        """Replaces the records of the given types only, without ever leaving the name empty."""
 
     def texts(self, name: str) -> list[str]:
-        """Its TXT records as they are now, past all caches."""
+        """Returns the name's current TXT records, bypassing all caches."""
 
 
 def possible_zones(name: str) -> Iterator[str]:
-    """The nearest first."""
+    """Yields the zones that could contain the name, most specific first."""
     labels = name.split(".")
     return (".".join(labels[first:]) for first in range(len(labels) - 1) if labels[first][0] not in "*_")

@@ -1,4 +1,4 @@
-"""DNS records by dynamic update (RFC 2136) with a TSIG key (RFC 8945), as BIND, Knot and PowerDNS take it."""
+"""Manages DNS records by dynamic update (RFC 2136) with a TSIG key (RFC 8945), as in BIND, Knot and PowerDNS."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Hook:
         self._zone = variables.get("RFC2136_ZONE", "")
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """In one transaction. A server ignores an update that changes nothing, but also one beside a CNAME."""
+        """Replaces the records in one transaction. Servers ignore a no-op update, but also one beside a CNAME."""
         owner, zone = dns.name.from_text(name), self._zone_of(name)
         update = dns.update.UpdateMessage(zone)
         update.absent(owner, "CNAME")
@@ -61,7 +61,7 @@ class Hook:
         return self._read(name, "TXT")[0]
 
     def _has(self, name: str, kind: str, values: Sequence[str], ttl_s: int) -> bool:
-        """Asked first, since every update raises the zone's serial number and is sent to its secondaries."""
+        """Returns whether the records already match. Every update raises the zone's serial and goes to secondaries."""
         found, found_ttl_s = self._read(name, kind)
         return sorted(found) == sorted(values) and found_ttl_s in (None, ttl_s)
 
@@ -119,7 +119,7 @@ def _place(server: str) -> tuple[str, int]:
 
 
 def _key(text: str) -> dns.tsig.Key:
-    """As `nsupdate -y` takes it."""
+    """Parses a TSIG key in the format of `nsupdate -y`."""
     try:
         *algorithm, name, secret = text.split(":", 2)
         chosen = ALGORITHMS[algorithm[0].lower().removesuffix(".") if algorithm else "hmac-sha256"]

@@ -20,11 +20,11 @@ REASON_CHARACTERS_MAX = 300
 
 
 class HookFailed(Exception):
-    """Its text is safe to show, and does not name the program."""
+    """Reports a hook's failure with a message that is safe to show and does not name the program."""
 
 
 async def run_hook(hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds_max: float) -> str:
-    """A hook of an address: one of Fairway's by name, or a path. Returns its output. Raises HookFailed."""
+    """Runs an address hook, given as a built-in name or a path, and returns its output. Raises HookFailed."""
     variables = {"PATH": os.environ.get("PATH", os.defpath), **variables}
     if hook not in SHIPPED_HOOKS:
         _check_owner(hook)
@@ -41,9 +41,11 @@ async def run_program(
     *,
     explains: bool = False,
 ) -> str:
-    """`variables`: None for those of the daemon. `explains`: if it fails, its output says why. Raises HookFailed.
+    """Runs a program and returns its output. Raises HookFailed.
 
-    One that is late or cancelled is killed with its children, so that it cannot undo what a later run does."""
+    With `variables` None it inherits the daemon's environment. With `explains` its output is the failure message. On
+    timeout or cancellation it is killed with its children, so that it cannot undo what a later run does.
+    """
     nothing, verb = subprocess.DEVNULL, arguments[0]
     # A pipe would keep us waiting for what the hook leaves running in the background.
     with open(os.memfd_create("hook"), "w+b") as output:  # noqa: ASYNC230, PTH123
@@ -77,7 +79,7 @@ async def run_program(
 
 
 def _check_owner(program: str) -> None:
-    """Whoever can replace it would be root on the voters, and get the credentials."""
+    """Refuses a program that non-root users can replace: they would gain root on the voters, and the credentials."""
     given = Path(program)
     try:
         for path in (given.resolve(strict=True), *given.resolve().parents, *given.parents):

@@ -1,4 +1,4 @@
-"""JSON over HTTPS with a bearer token, for the hooks of providers."""
+"""Provides the hooks with a client for JSON over HTTPS with a bearer token."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TTL_S_MIN = 60  # Hetzner and Cloudflare refuse less
 
 
 class ApiFailure(Failure):
-    """`code`: the provider's word or number for it."""
+    """Reports an API error. `code` is the provider's name or number for it."""
 
     def __init__(self, text: str, code: object) -> None:
         super().__init__(text)
@@ -24,7 +24,7 @@ class ApiFailure(Failure):
 
 
 class WebApi:
-    """`error_of`: the code and message in the body of a refusal."""
+    """Calls a provider's API. `error_of` extracts the code and message from the body of an error response."""
 
     def __init__(self, url: str, token: str, error_of: Callable[[Any], tuple[object, str]]) -> None:
         parts = urlsplit(url)
@@ -43,7 +43,7 @@ class WebApi:
         return self.call("POST", path, json=body)
 
     def call(self, method: str, path: str, **options: Any) -> Any:
-        """Raises Failure."""
+        """Sends a request and returns the parsed JSON body. Raises Failure."""
         try:
             response = self._client.request(method, path, **options, headers={"Connection": "close"})
         except httpx.HTTPError as error:

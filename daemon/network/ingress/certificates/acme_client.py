@@ -1,6 +1,6 @@
 """Orders certificates from an ACME server (RFC 8555) and asks when to renew them (RFC 9773). Blocking.
 
-Only a leader with something to ask loads this module.
+Only the leader imports this module, on its first ACME request.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class _Replacement(messages.NewOrder):
 
 
 class _Network(client.ClientNetwork):
-    """Adds what the library lacks: the last answer, which its exceptions drop, and `replaces` in a new order."""
+    """Adds what the library lacks: the last response, which its exceptions drop, and `replaces` in a new order."""
 
     def __init__(self, account: josepy.JWK | None, trusted: Any) -> None:
         super().__init__(account, None, josepy.ES256, trusted, "fairway", REQUEST_S_MAX)
@@ -68,7 +68,7 @@ class _Network(client.ClientNetwork):
         return self.last is not None and self.last.status_code in (429, 503)
 
     def wait_ms(self) -> int:
-        """Retry-After of a refusal. A date counts from the server's own clock."""
+        """Returns the Retry-After of the last error response. A date is relative to the server's own clock."""
         if self.last is None or self.last.ok:
             return 0
         text = self.last.headers.get("Retry-After", "").strip()
@@ -82,7 +82,7 @@ class _Network(client.ClientNetwork):
 def order(
     issuer: Issuer, account_key: bytes, eab_key: bytes, host: str, publish: Publish, replaces_pem: str = ""
 ) -> tuple[bytes, bytes]:
-    """Chain and key in PEM. `replaces_pem`: the chain that this server issued last. Raises Refused."""
+    """Orders a certificate; returns chain and key in PEM. `replaces_pem`: this server's last chain. Raises Refused."""
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
     key, account = private_key_pem(new_private_key()), josepy.JWKEC(key=load_private_key(account_key))
     with _connected(issuer, account) as (server, network), contextlib.ExitStack() as records:
@@ -104,14 +104,14 @@ def order(
 
 
 def advice(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
-    """Unix times in milliseconds: when to renew, if the server says; when to ask again. Raises Refused."""
+    """Returns when to renew (None if the server does not say) and when to ask again, in Unix ms. Raises Refused."""
     with _connected(issuer, None) as (server, _):
         renew, again = server.renewal_time(chain_pem.encode())
     return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
 
 
 def _deadline() -> datetime.datetime:
-    """The library compares it with the kernel's local time."""
+    """Returns a step's deadline in the system's local time, which the library compares it with."""
     return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
 
 
@@ -162,7 +162,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
 
 
 def _certificate_id(chain_pem: str) -> str:
-    """RFC 9773, section 4.1. Empty if the certificate does not name its issuer's key."""
+    """Returns the id of RFC 9773, section 4.1, or "" if the certificate does not name its issuer's key."""
     leaf = x509.load_pem_x509_certificate(chain_pem.encode())
     keys = (
         each.value.key_identifier for each in leaf.extensions if isinstance(each.value, x509.AuthorityKeyIdentifier)
@@ -205,7 +205,7 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
 
 @contextlib.contextmanager
 def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
-    """A name and its wildcard have the same record. They take turns, since many hooks keep only one value."""
+    """Holds a DNS-01 record. A name and its wildcard share it and take turns, since many hooks keep only one value."""
     name = f"_acme-challenge.{host.removeprefix('*.')}."
     value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
     with _record_locks_lock:
@@ -221,7 +221,7 @@ def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
 
 
 def _run_hook(command: list[str]) -> str:
-    """Tenants read the problem, so that does not name the program."""
+    """Runs the DNS hook and returns its error, or "". Tenants see the error, so it does not name the program."""
     try:
         trio.run(run_program, command[:1], command[1:], None, HOOK_S_MAX)
     except HookFailed as failure:

@@ -1,4 +1,4 @@
-"""The leader's part: issues and renews the certificates of routes, and removes faults that are over."""
+"""Issues and renews the certificates of routes on the leader, and removes injected faults that have expired."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from spec.http.routes import CLUSTER_ISSUER
 logger = logging.getLogger(__name__)
 
 QUESTIONS_AT_ONCE_MAX = 8
-THREADS_MAX = 2 * AT_ONCE_MAX  # with those of orders that were given up, and still wait for their hook
+THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
 ADVICE_MS_MIN, ADVICE_MS_MAX = 60_000, 6 * 3_600_000
@@ -50,14 +50,14 @@ class _Job:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     def is_for(self, certificate: Certificate, issuer: Issuer | None) -> bool:
-        """False once the route has another issuer, or its issuer was created again."""
+        """Returns False once the route has another issuer, or its issuer was recreated."""
         replaced = issuer is not None and self.issuer is not None and issuer.meta.id != self.issuer.meta.id
         return certificate.issuer == self.certificate.issuer and not replaced
 
 
 @dataclass
 class _UnderWay:
-    """By the id of the certificate."""
+    """Tracks the running orders and renewal-time queries by certificate id."""
 
     orders: dict[str, _Job] = field(default_factory=dict)
     questions: dict[str, _Job] = field(default_factory=dict)
@@ -113,7 +113,7 @@ class CertificateController:
         return 1.0 if len(self._context.store.table(Fault)) else None
 
     async def _renew(self, own: bool) -> None:
-        """Lasts while anything is under way, and meanwhile starts what becomes due."""
+        """Runs until no order or query is in progress, starting those that become due meanwhile."""
         if not own and is_rehearsal(self._context.store):
             await self._context.leading().writer.commit(plan.plan_held)
             return
@@ -203,7 +203,7 @@ class CertificateController:
         renew, again, problem, wait_ms = None, clock.unix_ms() + plan.RETRY_MS_MAX, "", 0
 
         def advised(latest: Certificate) -> None:
-            if latest.meta.version == certificate.meta.version:  # else an order has overtaken the question
+            if latest.meta.version == certificate.meta.version:  # else an order changed it during the query
                 plan.note_advice(latest, renew, problem, now)
 
         try:
@@ -217,7 +217,7 @@ class CertificateController:
         await self._change(certificate, advised)
 
     async def _with_acme(self, work: Callable[[Any], Any]) -> Any:
-        """In a thread, also the import, which takes long. Slow hooks must not use up the threads of the daemon."""
+        """Runs `work` and the slow import in a separate thread pool, so slow hooks cannot exhaust the daemon's."""
         return await trio.to_thread.run_sync(
             lambda: work(importlib.import_module(".acme_client", __package__)),
             abandon_on_cancel=True,
@@ -244,7 +244,7 @@ class CertificateController:
                 await trio.sleep(0.1)
 
     async def _change(self, stored: Stored, change: Callable[[Stored], None]) -> int:
-        """Of its newest version, if it is still there. Returns the revision."""
+        """Applies `change` to the object's newest version, if it still exists. Returns the revision."""
 
         def changed(draft: Draft) -> None:
             if (newest := draft.store.get(type(stored), stored.meta.id)) is not None:
@@ -260,6 +260,6 @@ def _present(issuer: Issuer | None, name: str) -> Issuer:
 
 
 def _problem_of(error: Exception) -> tuple[str, int]:
-    """With the milliseconds that the server asks to be left alone."""
+    """Returns the error's message, and the milliseconds that the server asks to wait before a retry."""
     problem = error.message if isinstance(error, Refused) else f"unexpected {type(error).__name__}"
     return problem, error.wait_ms if isinstance(error, Limited) else 0

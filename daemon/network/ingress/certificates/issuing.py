@@ -1,4 +1,4 @@
-"""Certificates that the cluster makes itself for the proxies. None of them names a node or an operator."""
+"""Creates the certificates that the cluster itself issues to proxies. None of them names a node or an operator."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from daemon.node.identity.certificates import CertificateAuthority, certificate_
 from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.process import clock
 
-IDENTITY_LIFETIME_DAYS = 7  # so long the mesh works without any daemon
+IDENTITY_LIFETIME_DAYS = 7  # how long the mesh keeps working without any daemon
 SERVER_LIFETIME_DAYS = 90
 _ACME_IDENTIFIER = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 
 
 def workload_identity(authority: CertificateAuthority, spiffe_id: str, now_unix_ms: int) -> bytes:
-    """Certificate and key in PEM."""
+    """Returns a mesh certificate for the SPIFFE ID, followed by its key, in PEM."""
     key, names = new_private_key(), (x509.UniformResourceIdentifier(spiffe_id),)
     usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
     leaf = authority.sign_leaf("Fairway workload", key.public_key(), names, usages, now_unix_ms, IDENTITY_LIFETIME_DAYS)
@@ -27,14 +27,14 @@ def workload_identity(authority: CertificateAuthority, spiffe_id: str, now_unix_
 
 
 def server_certificate(authority: CertificateAuthority, host: str, now_unix_ms: int) -> tuple[bytes, bytes]:
-    """Certificate and key in PEM."""
+    """Returns a server certificate for the host name, and its key, in PEM."""
     key, names, usages = new_private_key(), (x509.DNSName(host),), (ExtendedKeyUsageOID.SERVER_AUTH,)
     leaf = authority.sign_leaf("Fairway ingress", key.public_key(), names, usages, now_unix_ms, SERVER_LIFETIME_DAYS)
     return leaf, private_key_pem(key)
 
 
 def challenge_certificate(host: str, key_authorization: str) -> bytes:
-    """The answer to TLS-ALPN-01 with its key (RFC 8737, section 3)."""
+    """Returns the certificate and key that answer a TLS-ALPN-01 challenge (RFC 8737, section 3)."""
     key, name = new_private_key(), x509.Name.from_rfc4514_string("CN=ACME challenge")
     now, day = datetime.datetime.fromtimestamp(clock.unix_s(), datetime.UTC), datetime.timedelta(days=1)
     proof = b"\x04\x20" + hashlib.sha256(key_authorization.encode()).digest()  # an OCTET STRING in DER

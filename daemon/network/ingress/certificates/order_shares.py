@@ -1,4 +1,4 @@
-"""Whose certificates are ordered next. All tenants of an issuer share one account and its rate limits. Pure."""
+"""Decides which certificates to order next. All tenants of an issuer share one account and its rate limits. Pure."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from spec.http.routes import CLUSTER_ISSUER
 
 ORDERS_AN_HOUR_MAX = 20  # of an isolated tenant at one issuer; Let's Encrypt allows an account 300 in three hours
 HOUR_MS = 3_600_000
-IN_LANE_MAX = 8  # orders at once of one tenant at one issuer; its wildcards, which wait for DNS, count apart
-SHARED_MAX, AT_ONCE_MAX = 32, 64  # of all orders; those between are kept for lanes that have none under way
+IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wait for DNS and get their own lane
+SHARED_MAX, AT_ONCE_MAX = 32, 64  # concurrent orders in total; the difference is reserved for idle lanes
 
 
 class Limited(Refused):
-    """An ACME server has refused with Retry-After."""
+    """Reports that an ACME server has refused a request with Retry-After."""
 
     def __init__(self, message: str, wait_ms: int) -> None:
         super().__init__(message, Kind.UNAVAILABLE)
@@ -25,7 +25,7 @@ class Limited(Refused):
 
 
 class OrderShares:
-    """The counts are in memory, so they start at zero on a new leader."""
+    """Shares orders fairly among tenants. The counts are in memory, so they start at zero on a new leader."""
 
     def __init__(self) -> None:
         self._ordered_unix_ms: dict[tuple[str, str], list[int]] = {}  # by tenant and issuer, within the last hour
@@ -37,7 +37,7 @@ class OrderShares:
         now_unix_ms: int,
         running: Collection[Certificate] = (),
     ) -> list[Certificate]:
-        """Tenants take turns, the least busy first. Within one, renewals come first and repeated failures last."""
+        """Returns what to order now: tenants in turn, least busy first; renewals first, repeated failures last."""
         self._ordered_unix_ms = {
             key: recent
             for key, times in self._ordered_unix_ms.items()

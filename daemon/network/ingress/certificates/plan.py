@@ -1,4 +1,4 @@
-"""Which certificates the routes need, and when each is ordered. Pure."""
+"""Decides which certificates the routes need, and when each is ordered. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CHANGES_MAX = 100  # in one transaction
 
 
 def wanted_certificates(store: Store) -> dict[str, tuple[str, str]]:
-    """Host name -> issuer and tenant."""
+    """Returns the issuer and tenant of each host name that needs an issued certificate."""
     return {host: (tls.issuer, tenant) for host, (tls, tenant) in _tls_of_hosts(store).items() if tls.issuer}
 
 
@@ -46,7 +46,7 @@ def _tls_of_hosts(store: Store) -> dict[str, tuple[RouteTls, str]]:
 
 
 def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> None:
-    """One from ACME that no route needs is kept, without issuer, until it expires: servers limit repeated orders."""
+    """Syncs certificates with routes. Keeps unused ACME ones, issuer cleared, until expiry: CAs limit reorders."""
     wanted = _tls_of_hosts(draft.store)
 
     def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
@@ -83,7 +83,7 @@ def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
 
 
 def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
-    """The pauses start again from the shortest. Raises Refused."""
+    """Makes a failed order due now and resets its backoff. Raises Refused."""
     host = request.host.lower().removesuffix(".")
     before = draft.store.table(Certificate).unique("name", host)
     if before is None or not before.issuer:
@@ -105,7 +105,7 @@ def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
 
 
 def plan_held(draft: Draft) -> None:
-    """Of a rehearsal: tells why the ACME certificates that are due are not ordered."""
+    """Records during a rehearsal why the ACME certificates that are due are not ordered."""
     for before in draft.store.table(Certificate):
         due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= draft.now_unix_ms
         if due and before.problem != HELD_BACK and draft.change_count < CHANGES_MAX:
@@ -114,7 +114,7 @@ def plan_held(draft: Draft) -> None:
 
 
 def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
-    """0 unless it is now. The limit is the server's, so it outlasts an issuer that is removed and created again."""
+    """Returns when the rate limit ends, or 0. It is the server's limit, so it survives recreating the issuer."""
     holds = issuer is not None and issuer.directory == certificate.limited_by
     return certificate.limited_until_unix_ms if holds and certificate.limited_until_unix_ms > now_unix_ms else 0
 
@@ -126,14 +126,18 @@ def plan_ended_faults(draft: Draft) -> None:
 
 
 def origin(certificate: Certificate, issuer: Issuer | None) -> str:
-    """For `issued_by`."""
+    """Returns the value for `issued_by`: the ACME directory URL, or else the issuer's name."""
     return issuer.directory if issuer is not None else certificate.issuer
 
 
 def is_due(
     certificate: Certificate, issuer: Issuer | None, now_unix_ms: int, key_epoch: int = 0, route_ca_id: str = ""
 ) -> bool:
-    """`key_epoch`: the cluster's `route_key_epoch`. `route_ca_id`: of the CA that signs for `tls: cluster` now."""
+    """Returns whether to order the certificate now.
+
+    `key_epoch` is the cluster's `route_key_epoch`; `route_ca_id` identifies the CA that now signs for `tls:
+    cluster`.
+    """
     if limited_until(certificate, issuer, now_unix_ms):
         return False
     if now_unix_ms >= certificate.renew_unix_ms:
@@ -150,7 +154,7 @@ def is_due(
 
 
 def moment_of(certificate: Certificate, share: float) -> int:
-    """When this share of its lifetime is over."""
+    """Returns the Unix time in ms at which this fraction of the certificate's lifetime has passed."""
     return certificate.not_before_unix_ms + int(
         share * (certificate.not_after_unix_ms - certificate.not_before_unix_ms)
     )
@@ -175,14 +179,14 @@ def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> No
 
 
 def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> None:
-    """After `note_failure`. An older leader knows only `renew_unix_ms`."""
+    """Records a rate limit; call it after `note_failure`. Also sets `renew_unix_ms`, all that an older leader reads."""
     certificate.limited_by, certificate.limited_until_unix_ms = directory, until_unix_ms
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, until_unix_ms)
     certificate.problem = _shortened(f"limited until {utc_text(until_unix_ms)}: {certificate.problem}")
 
 
 def note_advice(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
-    """From half of the lifetime on, a server that cannot be asked is a problem, though no renewal has failed yet."""
+    """Records the server's renewal time. A failed query counts as a problem from half of the lifetime on."""
     if renew_unix_ms is not None:
         certificate.renew_unix_ms = min(renew_unix_ms, moment_of(certificate, 0.9))
     certificate.problem = _shortened(problem) if now_unix_ms >= moment_of(certificate, 0.5) else ""
@@ -199,7 +203,7 @@ def _lift_limit(certificate: Certificate) -> None:
 
 
 def _shortened(problem: str) -> str:
-    """One line. Servers put the link that helps at the end."""
+    """Returns the message as one line, cut in the middle because servers put the helpful link at the end."""
     text, half = (
         " ".join("".join(each if each.isprintable() else " " for each in problem).split()),
         PROBLEM_CHARACTERS_MAX // 2,

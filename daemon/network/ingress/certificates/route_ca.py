@@ -1,4 +1,4 @@
-"""The CA of routes with `tls: cluster`. Browsers trust it, so it must not be the CA that hosts and operators trust."""
+"""Manages the CA for `tls: cluster` routes. Browsers trust it, so it must not be the CA of hosts and operators."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _ALL_ADDRESSES = [x509.IPAddress(ipaddress.ip_network(each)) for each in ("0.0.0
 
 
 def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAuthority:
-    """The CA that signs for `host`. Raises Refused."""
+    """Returns the CA that signs for `host`. Raises Refused."""
     stored = route_authority(store)
     if not stored.certificate_pem:
         return open_authority(cluster_of(store), identity.cluster_key)
@@ -47,7 +47,7 @@ def describe(store: Store) -> RouteCaReply:
 
 
 def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], str]) -> RouteAuthority:
-    """For a new cluster."""
+    """Creates the route CA of a new cluster."""
     authority = _opened(RouteAuthority(), identity, new_id)
     _prepare(authority, (), now_unix_ms)
     _switch(authority)
@@ -56,7 +56,7 @@ def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], st
 
 
 def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaRequest) -> None:
-    """Raises Refused."""
+    """Prepares, finishes or cancels a rotation of the route CA. Raises Refused."""
     authority = _opened(route_authority(draft.store), identity, draft.new_id)
     if request.step == request.STEP_PREPARE:
         if authority.next_certificate_pem:
@@ -80,8 +80,8 @@ def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaReques
 
 
 def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -> None:
-    """For the rotation of the cluster's CA. `stolen`: the keys of the current and the prepared CA are not to be used
-    again. Otherwise only routes that still depend on the cluster's CA get another."""
+    """Replaces the route CA when the cluster's CA is rotated. With `stolen`, neither the current nor the prepared
+    key is used again. Otherwise it is replaced only if routes still depend on the cluster's CA."""
     authority = _opened(route_authority(draft.store), identity, draft.new_id)
     if authority.certificate_pem and not stolen:
         return
@@ -110,7 +110,7 @@ def _check_domains(store: Store, domains: Sequence[str]) -> None:
 
 
 def _opened(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str]) -> RouteAuthority:
-    """A copy with its keys in the clear."""
+    """Returns a copy with its keys decrypted."""
     if not stored.meta.id:
         return RouteAuthority(meta=objects.Meta(id=new_id(), name="routes", format=1))
     authority = deepcopy(stored)
@@ -125,7 +125,7 @@ def _prepare(authority: RouteAuthority, domains: Sequence[str], now_unix_ms: int
     ]
     if domains:
         extensions.append((x509.NameConstraints(list(map(x509.DNSName, domains)), _ALL_ADDRESSES), True))
-    # Trust stores file CAs by name, and hold two of these during a switch.
+    # The name is random: trust stores index CAs by name, and hold two of these during a switch.
     made = CertificateAuthority.create(f"for routes {secrets.token_hex(6)}", now_unix_ms, extensions=extensions)
     authority.next_certificate_pem, authority.sealed_next_key = made.certificate_pem().decode(), made.key_pem()
     authority.next_domains[:] = domains

@@ -1,4 +1,4 @@
-"""The dates of certificates that routes bring in secrets, and what is said about them. Pure."""
+"""Reads the validity dates of certificates that users supply in secrets, and warns about them. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def file_ids(tls: RouteTls) -> list[str]:
 
 
 def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int) -> OwnCertificate:
-    """The files are opened only if `known` is of others. It has no dates if they cannot be read."""
+    """Returns a certificate's dates (none if unreadable) and problem. Reuses those of `known` for the same files."""
     own = OwnCertificate(secret=tls.certificate.name, file_ids=file_ids(tls))
     if known.file_ids == own.file_ids and known.not_after_unix_ms:
         own.not_before_unix_ms, own.not_after_unix_ms = known.not_before_unix_ms, known.not_after_unix_ms
@@ -43,7 +43,7 @@ def is_valid(own: OwnCertificate, now_unix_ms: int) -> bool:
 
 
 def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: ContentOf, now_unix_ms: int) -> list[str]:
-    """For a deploy or a new version of a secret, whose files have passed `check_contents`. Raises Refused."""
+    """Returns warnings for a deploy or new secret version whose files have passed `check_contents`. Raises Refused."""
     found = []
     for tls in {tuple(file_ids(each)): each for each in used}.values():
         own = described(tls, OwnCertificate(), content_of, now_unix_ms)

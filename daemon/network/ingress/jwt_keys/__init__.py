@@ -1,1 +1,1 @@
-"""The keys of routes with `auth.jwt.url`."""
+"""Fetches and stores the keys of routes with `auth.jwt.url`."""

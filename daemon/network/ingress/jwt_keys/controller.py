@@ -107,14 +107,14 @@ class KeySetController:
 
 
 def guard(store: Store, tenant: str, url: str, address: str) -> str:
-    """As for webhooks. Raises OSError."""
+    """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError."""
     if isolated_tenant(store, tenant) is None:
         return address_guards.refusal(store, url, address)
     return address_guards.confined_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
 
 
 async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:
-    """Those that the proxy can use; empty where the server has none. Raises Refused, which quotes no answer."""
+    """Returns the server's keys that the proxy can use, or "". Raises Refused, which never quotes the response."""
     request = http_client.Request(
         url=url,
         headers={"accept": "application/json"},
@@ -142,7 +142,7 @@ def _usable(text: str) -> str:
 
 
 def check_with_envoy(keys: str, settings: ProxySettings) -> None:
-    """Keys that Envoy refuses would stop the changes of all routes. Blocking. Raises Refused."""
+    """Raises Refused if Envoy rejects the keys, which would block changes to all routes. Blocking."""
     route = Route(jwt_auth=JwtAuth(url="any"))
     service = objects.Frontend(service_id="any", service="any", app="any", http=Http(port=1, routes=[route]))
     desired = DesiredProxy([service], lambda _: None, key_sets={("", key_set_name(route.jwt_auth)): keys})

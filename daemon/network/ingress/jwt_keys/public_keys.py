@@ -1,4 +1,4 @@
-"""The keys of a key server that the proxy can use. Pure; imported when first needed."""
+"""Selects the keys of a key server that the proxy can use. Pure; imported when first needed."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ _BASE64URL = str.maketrans("+/", "-_", "=")
 
 
 def usable_keys(text: str) -> str:
-    """As a key set that is the same in whatever order they came; empty where there are none. A shared secret (`oct`)
-    is left out, since anybody can read it there. Raises ValueError, which quotes nothing."""
+    """Returns the usable keys as a sorted key set, or "" if there are none. Shared secrets (`oct`) are left out,
+    since anybody can read them from the server. Raises ValueError, which never quotes the input."""
     try:
         given = json.loads(text.removeprefix("\ufeff"))
     except (ValueError, RecursionError):
@@ -49,7 +49,7 @@ def usable_keys(text: str) -> str:
 
 
 def _in_base64url(key: object) -> object:
-    """Some servers write the numbers in plain Base64."""
+    """Converts a key's numbers to Base64url, since some servers write them in plain Base64."""
     if not isinstance(key, dict):
         return key
     return key | {name: key[name].translate(_BASE64URL) for name in "nexy" if isinstance(key.get(name), str)}

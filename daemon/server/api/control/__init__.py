@@ -1,1 +1,1 @@
-"""The methods of the control API, which operators call."""
+"""Implements the methods of the control API, which operators call."""

@@ -1,4 +1,4 @@
-"""The control API's methods about accounts and rights."""
+"""Implements the control API's methods for accounts and rights."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's method that grows the address pools."""
+"""Implements the control API's method that grows the address pools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's methods for alerts and silences."""
+"""Implements the control API's methods for alerts and silences."""
 
 from __future__ import annotations
 
@@ -46,6 +46,6 @@ class ControlAlerts:
 
 
 async def _mark(call: Call) -> None:
-    """At once, so that the caller sees the effect. Where that fails, the leader's next round does it."""
+    """Updates which alerts are silenced now, so that the caller sees it. On failure the leader's next round does it."""
     with contextlib.suppress(Refused):
         await call.leading().writer.commit(plan_silenced)

@@ -1,4 +1,4 @@
-"""The control API's methods about apps and services."""
+"""Implements the control API's methods for apps and services."""
 
 from __future__ import annotations
 
@@ -121,5 +121,5 @@ class ControlApps:
 
 
 def _origin(request: control.DeployAppRequest) -> objects.Origin | None:
-    """None from an older client."""
+    """Returns the deploy's origin, or None for an older client."""
     return request.origin if request.HasField("origin") else None

@@ -1,4 +1,4 @@
-"""The control API's methods about the audit log."""
+"""Implements the control API's methods for the audit log."""
 
 from __future__ import annotations
 

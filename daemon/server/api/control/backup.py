@@ -1,4 +1,4 @@
-"""The control API's methods about backups of the cluster's state, and about the end of a rehearsal."""
+"""Implements the control API's methods that back up the cluster's state and end a rehearsal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's method that verifies a backup target, or runs drills."""
+"""Implements the control API's method that verifies a backup target or runs restore drills."""
 
 from __future__ import annotations
 

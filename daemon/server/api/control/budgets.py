@@ -1,4 +1,4 @@
-"""The control API's methods about what tenants may have, and about how tasks lie over hosts."""
+"""Implements the control API's methods for tenant quotas and for rebalancing tasks across hosts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proto import control_pb2 as control
 from proto.process import clock
 from proto.rules.metadata import ALL_TENANTS
 
-POLL_INTERVAL_S_MAX = 0.3  # for moves, while nothing else is done
+POLL_INTERVAL_S_MAX = 0.3  # time limit of the search for moves, which blocks the event loop
 
 
 class ControlBudgets:
@@ -30,7 +30,7 @@ class ControlBudgets:
         return control.RemoveQuotaReply(quota=view)
 
     async def rebalance(self, request: control.RebalanceRequest, call: Call) -> control.RebalanceReply:
-        from daemon.workloads.commands.rebalance import plan_rebalance  # loads the scheduler, as being the leader does
+        from daemon.workloads.commands.rebalance import plan_rebalance  # loads the scheduler, which only leaders need
 
         store = await call.current_store()
         tenant = "" if call.caller.tenant == ALL_TENANTS else call.caller.tenant

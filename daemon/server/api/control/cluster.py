@@ -1,4 +1,4 @@
-"""The control API's methods about the cluster, its nodes and tokens."""
+"""Implements the control API's methods for the cluster, its nodes and join tokens."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from raft.schema import without_secrets
 async def remove_node(
     context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author
 ) -> control.RemoveNodeReply:
-    """On the leader. Raises Refused, UNAVAILABLE where it was the leader itself, which has handed over then."""
+    """Removes a node, on the leader. Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE."""
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
     if node.meta.id == context.identity.node_id:

@@ -1,4 +1,4 @@
-"""What keeps a client's context working: the voters' addresses, the CA bundle and new certificates."""
+"""Keeps a client's context working by serving the voters' addresses, the CA bundle and new certificates."""
 
 from __future__ import annotations
 

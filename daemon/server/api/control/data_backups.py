@@ -1,4 +1,4 @@
-"""The control API's methods about backup targets, and about backups and restores of volumes."""
+"""Implements the control API's methods for backup targets, and for backups and restores of volumes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def reaching(name: str) -> Iterator[None]:
 
 
 class ControlDataBackups:
-    """Runs on the leader. Only admins of the cluster say what restic is run with, since it runs as root."""
+    """Runs on the leader. Only cluster admins may configure restic, since it runs as root."""
 
     def __init__(self, controller: BackupController, open_repository: targets.Open) -> None:
         self._controller = controller
@@ -198,7 +198,7 @@ class ControlDataBackups:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
                     raise
                 reply.problems.append(refused.message)
-        if not request.volume:  # a change reaches no isolated tenant that it does not name
+        if not request.volume:  # a change affects an isolated tenant only if it names it
             waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(whole(call.store))}
             reply.problems.extend(
                 f"volumes of tenant {each} wait too; run `fairway volume restore --all --tenant {each}`"
@@ -214,8 +214,8 @@ class ControlDataBackups:
         listed: dict[str, list[BackupSnapshot] | Refused],
         slots: bool = False,
     ) -> tuple[list[BackupSnapshot], list[str]]:
-        """Its backups, oldest first, and the targets that were asked. Before a volume that lacks its data is said to
-        have none, all targets are. `listed` keeps their answers, so that a silent one is waited for once."""
+        """Returns a volume's backups, oldest first, and the targets queried. If it lacks its data, all targets are
+        tried before reporting none. `listed` caches their answers, so that an unresponsive one is waited for once."""
         from daemon.operations.backup.data.restore_plan import lacks_data
 
         async def at(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
@@ -250,8 +250,8 @@ class ControlDataBackups:
 
 
 async def _to_restore(call: Call, named: str) -> list[Volume]:
-    """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost. So
-    it does after a service was scaled down, until its tasks have stopped."""
+    """Returns the volumes to restore, waiting until it is known which data is lost. That takes a moment after hosts
+    were removed or have joined, and after a scale-down until the tasks have stopped."""
     from daemon.operations.backup.data.restore_plan import is_undecided, waiting_volumes
 
     store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
@@ -265,7 +265,7 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
 
 
 def _named(call: Call, text: str) -> Volume:
-    """A volume that is gone has backups too. Raises Refused where the caller may not have its data."""
+    """Returns the named volume, or a stub, since deleted ones have backups too. Raises Refused if access is denied."""
     try:
         volume = find_volume(call.store, text)
     except Refused as refused:
@@ -278,14 +278,14 @@ def _named(call: Call, text: str) -> Volume:
 
 
 def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
-    """After a change of its target, its newest backup may be at either: a restored state does not know which."""
+    """Returns the targets that may hold the newest backup. After a change of target, a restored state cannot tell."""
     own = _target_of(call, volume, named).meta.name
     last = {each.backup_status.good.snapshot.target for each in runs_plan.with_slots(call.store, volume)}
     return [own] if named else sorted({own} | last.intersection(usable_targets(call.store, tenant_of(volume))))
 
 
 def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
-    """By default where its backups go, or the only one there is."""
+    """Returns the named target, or else the one the volume is backed up to, or else the only one."""
     name = named or volume.backup.target or volume.backup_status.good.snapshot.target
     if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
         with contextlib.suppress(Refused):
@@ -299,7 +299,7 @@ def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
 def _of_volume(
     call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
 ) -> list[BackupSnapshot]:
-    """Limited callers get none of another cluster or history, nor of an earlier tenant of the same name."""
+    """Returns a volume's snapshots. Non-admins get none of another cluster, history or earlier same-named tenant."""
     name, tenant, own_id = full_name(volume), tenant_of(volume), call.identity.cluster_id
 
     def is_its(each: BackupSnapshot) -> bool:
@@ -323,7 +323,7 @@ def _of_volume(
 
 
 async def _unable_hosts(call: Call, access: BackupAccess) -> list[str]:
-    """Asks the voters, which have its secrets anyway. A folder needs none, so other hosts are asked for that too."""
+    """Warns of hosts that cannot use a target. Asks the voters, which hold its secrets; for a folder, others too."""
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
     ready = (each for each in call.store.table(Node) if each.state == NODE_STATE_READY and (folder or each.voter))

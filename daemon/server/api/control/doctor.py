@@ -1,4 +1,4 @@
-"""The control API's methods that say how the cluster is: answered by any voter, with or without a majority."""
+"""Implements the control API's diagnostic methods, which any voter answers, with or without a quorum."""
 
 from __future__ import annotations
 

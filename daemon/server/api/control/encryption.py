@@ -1,4 +1,4 @@
-"""The control API's methods about encryption of what goes between hosts."""
+"""Implements the control API's methods for the encryption of traffic between hosts."""
 
 from __future__ import annotations
 

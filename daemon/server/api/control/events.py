@@ -1,4 +1,4 @@
-"""The control API's stream of events."""
+"""Implements the control API's event stream."""
 
 from __future__ import annotations
 

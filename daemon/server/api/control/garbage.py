@@ -1,4 +1,4 @@
-"""The control API's methods about what is on the hosts' disks."""
+"""Implements the control API's methods for the hosts' disk usage and garbage collection."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class ControlGarbage:
         passed = messages.ReadSpaceRequest(items=request.items)
         hosts, silent = await self._ask(call, request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
         for item in (item for host in hosts for item in host.items if item.kind == "volume"):
-            if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts know no tenant of a folder
+            if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts do not know a folder's tenant
                 item.name = in_tenant(item.name, volume.meta.tenant)
         return messages.ReadSpaceReply(hosts=hosts, silent=silent)
 
@@ -42,7 +42,7 @@ class ControlGarbage:
     async def _ask(
         self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
     ) -> tuple[list[Any], list[str]]:
-        """The hosts' answers; who did not answer, and why. Raises Refused where a name is nobody's."""
+        """Returns the hosts' replies, and an error for each that failed. Raises Refused for an unknown host name."""
         store = await call.current_store()
         nodes = [lookup.find_node(store, name) for name in names] or list(store.table(objects.Node))
         answers: list[Any] = []
@@ -54,7 +54,7 @@ class ControlGarbage:
                 answer.node = node.meta.name
                 answers.append(answer)
             except Exception as error:
-                details = getattr(error, "details", None)  # of gRPC's
+                details = getattr(error, "details", None)  # gRPC errors have it
                 words = (details() if callable(details) else "") or str(error)
                 silent.append(f"{node.meta.name}: {words}")
 

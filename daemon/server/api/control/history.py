@@ -1,4 +1,4 @@
-"""The control API's method that reads history."""
+"""Implements the control API's method that reads history."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proto.rules.roles import Verb
 
 
 class ControlHistory:
-    """Runs on any voter, also while nobody leads."""
+    """Runs on any voter, even without a leader."""
 
     def __init__(self, gatherer: Gatherer) -> None:
         self._gatherer = gatherer

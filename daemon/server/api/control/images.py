@@ -1,4 +1,4 @@
-"""The control API's methods about images."""
+"""Implements the control API's methods for images."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class ControlImages:
         return control.RemoveImageReply(removed=removed)
 
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
-        """Ends with the caller, unless another one waits for the same image."""
+        """Pulls an image and streams progress. A disconnect cancels the pull, unless another caller waits for it."""
         progress, ended = Progress(), trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_tell, progress, send, ended)

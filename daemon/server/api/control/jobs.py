@@ -1,4 +1,4 @@
-"""The control API's methods about jobs: runs begun by hand, and tasks that run once."""
+"""Implements the control API's methods that trigger jobs manually and run one-off tasks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class ControlJobs:
     async def trigger_job(self, request: control.TriggerJobRequest, call: Call) -> control.TriggerJobReply:
         def plan(draft: Draft) -> objects.Service:
             job = lookup.find_service(draft.store, request.service)
-            if call.has_committed(request.request_id):  # to refuse it because it runs would be untrue
+            if call.has_committed(request.request_id):  # a retry: do not refuse it as already running
                 return job
             return plan_trigger(draft, job)
 

@@ -1,4 +1,4 @@
-"""The control API's methods about maintenance runs and their schedules. `Inspect` lists both."""
+"""Implements the control API's methods for maintenance runs and their schedules. `Inspect` lists both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's methods about stored kinds that are nothing but their fields (spec/forms.py)."""
+"""Implements the control API's methods that create and remove plain stored objects (spec/forms.py)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class ControlObjects:
     """Runs on the leader."""
 
     async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
-        """What is secret is sealed before anything else is done with it."""
+        """Validates and stores an object, sealing its secret fields before the commit."""
         given = [(field.name, each) for field, values in request.object.ListFields() for each in values]
         row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
         if row is None:
@@ -60,7 +60,7 @@ class ControlObjects:
 
 
 def plan_create(draft: Draft, row: Stored, made: Any) -> None:
-    """Raises Refused: CONFLICT, EXHAUSTED."""
+    """Creates the object. Raises Refused (CONFLICT, EXHAUSTED)."""
     store = draft.store
     table: list[Any] = list(store.table(_kind(row).message))
     if any(each.meta.name == made.meta.name for each in table):
@@ -86,7 +86,7 @@ def plan_create(draft: Draft, row: Stored, made: Any) -> None:
 
 
 def plan_remove(draft: Draft, row: Stored, name: str) -> None:
-    """Raises Refused (NOT_FOUND)."""
+    """Deletes the object with this name or id. Raises Refused (NOT_FOUND)."""
     table: Iterable[Any] = draft.store.table(_kind(row).message)
     found = [each for each in table if name in (each.meta.name, each.meta.id)]
     if len(found) > 1:

@@ -1,4 +1,4 @@
-"""The control API's methods about identity providers and their rules."""
+"""Implements the control API's methods for identity providers and their rules."""
 
 from __future__ import annotations
 

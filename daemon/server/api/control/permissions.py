@@ -1,4 +1,4 @@
-"""The control API's methods about what tasks may ask of hosts."""
+"""Implements the control API's methods for the host privileges that tasks may request."""
 
 from __future__ import annotations
 

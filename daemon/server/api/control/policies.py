@@ -1,4 +1,4 @@
-"""The control API's methods about policies."""
+"""Implements the control API's methods for network policies."""
 
 from __future__ import annotations
 

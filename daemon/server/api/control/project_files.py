@@ -1,5 +1,5 @@
-"""The control API's method about files beside a Compose file: what the cluster lacks, and which ones the app has
-changed in volumes that follow them."""
+"""Implements the control API's check of the files beside a Compose file: which ones the cluster lacks, and which
+ones the app has changed in volumes that are updated from them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's methods about regions."""
+"""Implements the control API's methods for regions."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class ControlRegions:
         return reply
 
     async def _begin(self, ticket: Ticket, terms: api.PairingTerms, call: Call) -> api.RegionReply:
-        """Stores nothing, and leaves the token unused, if this region would refuse the pairing."""
+        """Starts a pairing. Stores nothing, and leaves the token unused, if this region would refuse it."""
         own = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
         seal = partial(seal_tickets, call.identity)
 

@@ -1,4 +1,4 @@
-"""The control API's methods about registries. A password is sealed before anything else is done with it, never told."""
+"""Implements the control API's methods for registries. Passwords are sealed on arrival and never returned."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raft.schema import without_secrets
 
 
 class ControlRegistries:
-    """Runs on the leader, which is also what speaks with registries."""
+    """Runs on the leader, which is also the host that contacts registries."""
 
     def __init__(self, pulls: ImagePulls) -> None:
         self._pulls = pulls

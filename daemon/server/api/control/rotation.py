@@ -1,4 +1,4 @@
-"""The control API's methods about rotations."""
+"""Implements the control API's methods for key and CA rotations."""
 
 from __future__ import annotations
 

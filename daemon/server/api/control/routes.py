@@ -1,4 +1,4 @@
-"""The control API's methods about HTTP routes."""
+"""Implements the control API's methods for HTTP routes."""
 
 from __future__ import annotations
 

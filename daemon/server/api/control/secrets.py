@@ -1,4 +1,4 @@
-"""The control API's methods about secrets and configs. What comes in is sealed before anything else is done with it."""
+"""Implements the control API's methods for secrets and configs. Their content is sealed on arrival."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 
 
 def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.TaskFile]:
-    """What an app's file defines, as it may be stored. Raises Refused."""
+    """Returns the secrets and configs that an app defines, checked and ready to store. Raises Refused."""
     found = []
     for file in app.files:
         check_file(file.kind, file.name, file.content)
@@ -53,6 +53,6 @@ def _prepared(
 
 
 def _named(call: Call, text: str) -> tuple[Call, str]:
-    """The call in its tenant, and the name, of NAME or TENANT/NAME."""
+    """Parses NAME or TENANT/NAME, and returns the call scoped to that tenant, and the name."""
     tenant, _, name = text.rpartition("/")
     return call.in_tenant(tenant), name

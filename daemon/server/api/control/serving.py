@@ -1,4 +1,4 @@
-"""The control API's method that tells a deploy whether the hosts serve its app."""
+"""Implements the control API's method that tells a deploy whether the hosts serve its app."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's methods about volumes and networks that belong to no app."""
+"""Implements the control API's methods for volumes and networks that belong to no app."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control API's lists in pages, its overview, and the watch of both."""
+"""Implements the control API's paged lists, its overview, and the watch of both."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ QUERIES_MAX = 8
 CHANGES_MAX = 50
 CHANGES_AGE_MS = 3_600_000
 REPLY_INTERVAL_S_MIN = 0.5
-REST_FACTOR = 4  # after a look, a watch rests this many times as long; busy watches slow each other down
+REST_FACTOR = 4  # after a poll, a watch sleeps this many times as long; busy watches slow each other down
 IDLE_REPLY_S = 15.0
-POLL_INTERVAL_S = 5.0  # whether a leader is known; one that is missing at two looks in a row ends the watch
+POLL_INTERVAL_S = 5.0  # between checks for a leader; the watch ends if two in a row find none
 
 
 class ControlSummaries:
-    """Any voter that is up to date answers."""
+    """Runs on any voter that is up to date."""
 
     def __init__(self, tallies: Tallies, events: EventArchive, audit: AuditIndex) -> None:
         self._tallies, self._events, self._audit = tallies, events, audit
@@ -55,7 +55,7 @@ class ControlSummaries:
         return await self._overview(call, self._lists(call))
 
     async def watch(self, request: summaries.WatchRequest, call: Call, send: Send) -> None:
-        """Keeps nothing but what it has sent last, so a slow reader skips states and costs no memory."""
+        """Streams changes. Keeps only what it sent last, so a slow reader skips states and costs no memory."""
         if len(request.queries) > QUERIES_MAX or not (request.queries or request.overview):
             raise Refused(f"a watch needs the overview or a query, and takes at most {QUERIES_MAX} queries")
         _check(call, request.queries)
@@ -109,7 +109,7 @@ class ControlSummaries:
 
 
 class _Sent:
-    """What the client of a watch has."""
+    """Tracks what a watch has sent to its client."""
 
     def __init__(self) -> None:
         self._pages: dict[int, SummaryPage] = {}
@@ -134,7 +134,7 @@ def _check(call: Call, queries: Sequence[Query]) -> None:
 
 
 async def _wait_for_change(call: Call, revision: int, until_s: float) -> None:
-    """Raises Refused on a voter that is cut off, whose silence would look like a calm cluster."""
+    """Waits for a new revision or `until_s`. Raises Refused on a cut-off voter, which would otherwise seem idle."""
     had_leader = True
     while call.store.revision == revision and (trio.current_time() < until_s or not had_leader):
         with trio.move_on_after(POLL_INTERVAL_S):

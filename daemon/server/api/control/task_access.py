@@ -1,4 +1,4 @@
-"""The control API's methods for operators' hands: restart, stop, signal, inspect, stats, top, cp and port-forward."""
+"""Implements the control API's task operations: restart, stop, signal, inspect, stats, top, cp and port-forward."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class ControlTaskAccess:
         store = call.store
         running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
         if not running:
-            lookup.running_task(store, request.target)  # says why not
+            lookup.running_task(store, request.target)  # raises with the reason
         if len(running) > TASKS_SIGNALLED_MAX:
             raise Refused(
                 f"{request.target} has {len(running)} running tasks, and one call signals at most "
@@ -162,13 +162,13 @@ class ControlTaskAccess:
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
-    """A service stands for its first ready task, or its first running one."""
+    """Returns the target's task. For a service that is its first ready task, or else its first running one."""
     ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
     return ready[0] if ready else lookup.running_task(store, target)
 
 
 def what_follows(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
-    """What the cluster does about a task that has ended, by its restart policy, in words. Pure."""
+    """Returns a message that explains what the restart policy does about a task that has ended. Pure."""
     name = f"{task.app}/{task.meta.name}"
     how = f"{name} has stopped (exit code {task.status.exit_code})"
     if service is None or service.removing:
@@ -190,7 +190,7 @@ def what_follows(task: objects.Task, service: objects.Service | None, now_unix_m
 
 
 def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
-    """Of apps, services and tasks, each once; all where none is named. Raises Refused."""
+    """Returns the distinct tasks of the named apps, services and tasks, or all if none is named. Raises Refused."""
     if not targets:
         return list(store.table(objects.Task))
     found: dict[str, objects.Task] = {}

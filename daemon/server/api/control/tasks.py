@@ -1,4 +1,4 @@
-"""The control API's methods about tasks: listing, watching, logs and processes in them."""
+"""Implements the control API's methods that list and watch tasks, read their logs and run processes in them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ FOLLOW_POLL_S = 1.0
 
 
 class ControlTasks:
-    """Logs and processes run on any voter, the others on the leader."""
+    """Serves logs and exec on any voter, and the other methods on the leader."""
 
     async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
         answer = views.page_of_tasks if views.is_paged(request) else views.list_tasks
@@ -44,7 +44,7 @@ class ControlTasks:
         return reply
 
     async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
-        from daemon.leader.orchestration.placement.explain import why  # loads the scheduler, as being the leader does
+        from daemon.leader.orchestration.placement.explain import why  # loads the scheduler; only leaders need it
 
         return why(await call.current_store(), request, clock.unix_ms())
 
@@ -92,7 +92,7 @@ class ControlTasks:
 
 
 def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
-    """In the tasks of this app, or of all, on these nodes."""
+    """Returns whether a change may affect a watch of this app (or of all apps) whose tasks are on these nodes."""
     stored = change.after or change.before
     if isinstance(stored, objects.Task | objects.Service | PlannerFault):
         return app in ("", stored.app)
@@ -100,7 +100,7 @@ def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
 
 
 def _attachable(store: Store, task_id: str) -> objects.Task:
-    """A task that waits for who ran it, whether or not its container is there; else one that runs."""
+    """Returns a task that waits for its client to attach, even without a container yet, or else a running task."""
     task = store.get(objects.Task, task_id)
     if task is None or not task.node_id or not spec_of(task).container.attached:
         return lookup.running_task(store, task_id)

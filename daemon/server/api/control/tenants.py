@@ -1,4 +1,4 @@
-"""The control API's methods about tenants."""
+"""Implements the control API's methods for tenants."""
 
 from __future__ import annotations
 

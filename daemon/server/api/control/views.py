@@ -1,4 +1,4 @@
-"""Answers to operators' questions, from the store. Pure."""
+"""Builds the replies to operators' queries from the store. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PAGE_BYTES_MAX = 16 << 20  # of the tasks of a page, with their specs
 
 
 def service_view(store: Store, service: objects.Service) -> control.ServiceView:
-    """A service with what becomes of it."""
+    """Returns a service with its task counts, endpoints, pending reasons and volume hosts."""
     view = control.ServiceView(service=service, schedule_held=service.spec.HasField("schedule") and is_rehearsal(store))
     reasons = set()
     for task in store.table(objects.Task).by("service", service.meta.id):
@@ -61,7 +61,7 @@ def service_view(store: Store, service: objects.Service) -> control.ServiceView:
 
 
 def without_history(service: objects.Service) -> objects.Service:
-    """The service without its earlier versions, which can be many times as long."""
+    """Returns the service without its earlier revisions, which can be many times its size."""
     if not service.revisions:
         return service
     found = objects.Service()
@@ -71,8 +71,8 @@ def without_history(service: objects.Service) -> objects.Service:
 
 
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
-    """Tasks and services that a request asks for, oldest slot first. Where a task is named in place of a service: that
-    task. The tasks are as they are stored; see daemon/server/api/task_replies.py."""
+    """Returns the requested tasks and services, oldest slot first. A task may be named in place of a service. The
+    tasks are as stored, without specs; see daemon/server/api/task_replies.py."""
     services, tasks = _listed(store, request)
     found = sorted(tasks, key=task_order)
     return control.ListTasksReply(
@@ -89,7 +89,7 @@ def is_paged(request: control.ListTasksRequest) -> bool:
 
 
 def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
-    """The same in the order of their ids, in which no change makes a later page skip or repeat a task."""
+    """Returns one page of tasks in id order, so that no change makes a later page skip or repeat a task."""
     services, tasks = _listed(store, request)
     if request.node or request.service or request.app:
         tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
@@ -107,7 +107,7 @@ def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.Li
 
 
 def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list[objects.Node], str]:
-    """In the order of their names, and `next`. Raises Refused."""
+    """Returns one page of nodes in name order, and the cursor for `next`. Raises Refused."""
     if request.node:
         node = lookup.find_node(store, request.node)
         return [node] if node.meta.name > request.after else [], ""
@@ -116,7 +116,7 @@ def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list
 
 
 def _page(rows: Iterable[M], limit: int) -> tuple[list[M], bool]:
-    """And whether more follow. `limit` 0: all."""
+    """Returns up to `limit` rows (all if it is 0), and whether more follow."""
     found = list(islice(rows, limit + 1 if limit else None))
     return found[: limit or None], len(found) > limit > 0
 
@@ -159,7 +159,7 @@ def _listed(store: Store, request: control.ListTasksRequest) -> tuple[list[objec
 def _candidates(
     store: Store, request: control.ListTasksRequest, services: list[objects.Service], node_id: str
 ) -> Iterable[objects.Task]:
-    """By an index where the request allows it."""
+    """Returns the tasks that may match, using an index where the request allows it."""
     table = store.table(objects.Task)
     if node_id:
         return table.by("node", node_id)
@@ -172,7 +172,7 @@ def _candidates(
 
 
 def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], set[str] | None]:
-    """Services, and where single tasks of them are asked for, their ids. Raises Refused."""
+    """Returns the requested services, and the task ids if single tasks were named. Raises Refused."""
     if not (request.service or request.app):
         return list(store.table(objects.Service)), None
     try:
@@ -185,7 +185,7 @@ def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[ob
 
 
 def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: int) -> control.NodeView:
-    """A node with its load."""
+    """Returns a node with its task count and reserved resources."""
     view = control.NodeView(node=node, leader=node.meta.id == leader_id, last_heard_ms=heard_ms_ago)
     for task in store.table(objects.Task).by("node", node.meta.id):
         if ended(task):
@@ -197,7 +197,7 @@ def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: in
 
 
 def wanted_and_running(tasks: Iterable[objects.Task], services: Iterable[objects.Service]) -> tuple[int, int]:
-    """(tasks that are to run all the time, tasks of those services that run)."""
+    """Returns how many tasks should run permanently, and how many tasks of those services do run."""
     by_service: dict[str, list[objects.Task]] = {}
     for task in tasks:
         if task.desired == objects.DESIRED_STATE_RUNNING:

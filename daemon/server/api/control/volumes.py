@@ -1,4 +1,4 @@
-"""The control API's methods about volumes. Their plans need NumPy, which only a leader loads."""
+"""Implements the control API's methods for volumes. Their plans need NumPy, which only a leader loads."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class ControlVolumes:
 
 
 async def _wait_released(call: Call, named: str) -> None:
-    """`scale` returns before its tasks have stopped. The plan reports a volume that is unknown or still in use."""
+    """Waits for a volume's tasks to stop, which `scale` does not. The plan reports an unknown or still used volume."""
     with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
         while is_being_released(call.store, lookup.find_volume(call.store, named)):  # noqa: ASYNC110 for seconds
             await trio.sleep(POLL_S)

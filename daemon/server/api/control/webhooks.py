@@ -1,4 +1,4 @@
-"""The control API's test of webhooks."""
+"""Implements the control API's method that tests webhooks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class ControlWebhooks:
 
 
 def _chosen(call: Call, names: list[str]) -> list[Webhook]:
-    """Without names, no heartbeat: a request would report that all is well. Raises Refused."""
+    """Returns the webhooks to test. Heartbeat ones must be named, as a request reports all is well. Raises Refused."""
     known = sorted(call.store.table(Webhook), key=lambda each: (each.meta.name, each.meta.tenant))
     for name in names:
         if not any(name in (each.meta.name, each.meta.id) for each in known):
@@ -56,7 +56,7 @@ def _chosen(call: Call, names: list[str]) -> list[Webhook]:
 
 
 async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksReply.Result) -> None:
-    """A program also gets the end of the test alert, or an incident would stay open."""
+    """Sends a test alert. Receivers that track state also get its resolution, or an incident would stay open."""
     now_unix_ms = clock.unix_ms()
     alert = Alert(state=Alert.STATE_FIRING, since_unix_ms=now_unix_ms, fired_unix_ms=now_unix_ms, app=webhook.only_app)
     alert.meta.id, alert.meta.name = new_id(), "test"

@@ -1,1 +1,1 @@
-"""The methods of the Host service, which hosts call on each other."""
+"""Implements the methods of the Host service, which hosts call on each other."""

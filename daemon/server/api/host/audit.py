@@ -1,4 +1,4 @@
-"""Records that another voter hands to the leader."""
+"""Stores the audit records that another voter sends to the leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults that an experiment holds on this host."""
+"""Holds the faults that a chaos experiment injects on this host."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What this host says of itself when the doctor asks."""
+"""Reports this host's diagnostics to the doctor."""
 
 from __future__ import annotations
 

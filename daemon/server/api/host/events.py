@@ -1,4 +1,4 @@
-"""Events that another voter has missed."""
+"""Serves the events that another voter has missed."""
 
 from __future__ import annotations
 

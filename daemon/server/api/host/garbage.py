@@ -1,4 +1,4 @@
-"""Disk usage of this host, and its clean-up."""
+"""Reports this host's disk usage and collects its garbage."""
 
 from __future__ import annotations
 

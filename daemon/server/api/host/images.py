@@ -1,4 +1,4 @@
-"""Layers of images, which hosts fetch from each other."""
+"""Serves the image layers that hosts fetch from each other."""
 
 from __future__ import annotations
 

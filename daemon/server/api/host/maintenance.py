@@ -1,4 +1,4 @@
-"""The steps of maintenance that run on this host."""
+"""Runs the steps of maintenance on this host."""
 
 from __future__ import annotations
 

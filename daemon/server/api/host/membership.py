@@ -1,4 +1,4 @@
-"""Sessions, the place of the leader, certificates, and leaving the cluster."""
+"""Handles host sessions, leader discovery, certificate renewal and leaving the cluster."""
 
 from __future__ import annotations
 

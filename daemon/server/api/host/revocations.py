@@ -1,4 +1,4 @@
-"""Takes back revocations that a restore or a recovery has lost."""
+"""Reinstates the revocations that a restore or a recovery has lost, from the hosts' copies."""
 
 from __future__ import annotations
 

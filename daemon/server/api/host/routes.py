@@ -1,4 +1,4 @@
-"""Keys of the proxy, which hosts fetch from a voter, and its traffic."""
+"""Serves proxy secrets from a voter to other hosts, and the traffic statistics of this host's proxy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets and configs, which hosts fetch from a voter for their tasks."""
+"""Serves the secrets and configs that hosts fetch from a voter for their tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Operators' access to the tasks of this host: signals, usage, processes, files and ports."""
+"""Gives operators access to the tasks of this host: signals, usage, processes, files and ports."""
 
 from __future__ import annotations
 

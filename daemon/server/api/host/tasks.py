@@ -1,4 +1,4 @@
-"""Logs of the tasks of this host, and processes in them."""
+"""Serves the logs of this host's tasks, and runs or attaches to processes in them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from runtime.logs.searching import Searches
 from runtime.runtime import Runtime
 
 LOG_POLL_S = 0.1
-TASK_NEWS_S_MAX = 5.0  # who asks may have heard of a task before its host
+TASK_NEWS_S_MAX = 5.0  # the caller may learn of a task before its host does
 _STREAMS = {host.LOG_STREAM_BOTH: "", host.LOG_STREAM_STDOUT: "stdout", host.LOG_STREAM_STDERR: "stderr"}
 
 
@@ -53,7 +53,7 @@ class TasksApi:
                 chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
 
     async def _log(self, request: host.ReadLogRequest) -> LogLines:
-        """A follower is often here before the container is made, or the host has heard of the task: it waits."""
+        """Opens a task's log. A follower waits, as it often arrives before the container or even the task does."""
         news_by = trio.current_time() + TASK_NEWS_S_MAX
         while True:
             try:
@@ -79,7 +79,7 @@ class TasksApi:
             await serve_exec(self._runtime, first.start, receive, send)
 
     def _awaits(self, task_id: str) -> bool:
-        """Whether a task waits for who ran it; so does one that the host has yet to hear of."""
+        """Returns whether a task waits for its client to attach. A task that is still unknown is assumed to."""
         task = next((task for task in self._view.tasks if task.meta.id == task_id), None)
         return task is None or task.spec.container.attached
 

@@ -1,4 +1,4 @@
-"""Imports, exports, copies and leases of volumes."""
+"""Handles imports, exports, copies and leases of volumes."""
 
 from __future__ import annotations
 
