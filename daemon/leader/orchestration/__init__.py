@@ -1,4 +1,4 @@
-"""What should run where: pure plans from the store, and the loop that commits them."""
+"""Decides what runs where: pure planners that read the store, and the loop that commits their changes."""
 
 import os
 

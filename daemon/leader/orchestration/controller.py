@@ -1,4 +1,4 @@
-"""Plans what is on the agenda and commits it: again whenever something relevant changed."""
+"""Runs the orchestrator's loop: plans what is in the work queue and commits it, after every relevant change."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ logger = logging.getLogger(__name__)
 RELEVANT_TABLES = frozenset(
     {"addresses", "apps", "clusters", "images", "nodes", "services", "tasks", "tenants", "volumes"}
 )
-SHARE_MAX = 0.1  # of the time, while much changes
-FULL_PASS_INTERVAL_S = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
-ROUND_S_MAX = 1.0  # of passes without a pause
-SLICE_EVERY_S = 1.0  # of a sweep
+SHARE_MAX = 0.1  # largest share of the time spent planning under many changes
+FULL_PASS_INTERVAL_S = 30.0  # a pass runs at least this often, even without changes; also the pause between sweeps
+ROUND_S_MAX = 1.0  # longest run of passes without a pause
+SLICE_EVERY_S = 1.0  # interval between the slices of a sweep
 MISSED = "the full pass found work that no change had led to"
 MISSED_SHOWN_MAX = 5
 
 
 class Commits(Protocol):
-    """daemon/leader/writer.py's Writer: plans against the newest state and commits, anew where it conflicts."""
+    """Describes `Writer` (daemon/leader/writer.py), which plans on the newest state, commits, and retries conflicts."""
 
     @property
     def store(self) -> Store: ...
@@ -44,7 +44,7 @@ class Commits(Protocol):
 
 
 class Orchestrator:
-    """Of one time in office, after its read barrier."""
+    """Drives the planners for one leader term. It is created after the term's read barrier."""
 
     def __init__(
         self, writer: Commits, now_unix_ms: Callable[[], int], boundary: RoundFaultBoundary = NO_BOUNDARY
@@ -59,11 +59,11 @@ class Orchestrator:
         self._revision = 0  # of the store at the last pass
 
     def has_finished(self, revision: int) -> bool:
-        """Whether a round has ended that saw the store at this revision or later."""
+        """Returns whether a round has ended that saw the store at this revision or later."""
         return self._finished_revision >= revision
 
     async def work(self) -> float:
-        """Plans and commits what is due; seconds until the next time, if nothing relevant changes before."""
+        """Plans and commits what is due. Returns the seconds until the next call, barring relevant changes."""
         work_queue, sweep = self._parts = self._parts or await self._begin()
         began_s = trio.current_time()
 
@@ -75,7 +75,7 @@ class Orchestrator:
             self._revision != self._writer.store.revision or began_s >= self._poll_at_s or not self._wait_s(work_queue)
         )
         while more:
-            self._poll_at_s = 0.0  # should it fail
+            self._poll_at_s = 0.0  # retry at once if the commit fails
             planned = await self._writer.commit(plan_now)
             work_queue.committed(planned)
             more = planned.more or work_queue.in_round
@@ -95,7 +95,7 @@ class Orchestrator:
         return min(self._wait_s(work_queue), max(min(self._sweep_at_s, self._poll_at_s) - trio.current_time(), 0))
 
     def _wait_s(self, work_queue: WorkQueue) -> float:
-        if work_queue.in_round:  # also when a sweep has taken a timer off
+        if work_queue.in_round:  # also when a sweep has consumed a due timer
             return 0.0
         wake_at_unix_ms = work_queue.wake_at_unix_ms
         return FULL_PASS_INTERVAL_S if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
@@ -113,12 +113,12 @@ class Orchestrator:
 
 
 def relevant(batch: ChangeBatch) -> bool:
-    """Whether a new plan may differ from the last one."""
+    """Returns whether these changes may lead to a different plan."""
     return any(change.table in RELEVANT_TABLES and _matters(change) for change in batch.changes)
 
 
 def _matters(change: Change) -> bool:
-    """Hosts report every step of a start; plans only ask whether a task runs, is ready, has ended or is gone."""
+    """Ignores the intermediate steps of a task's start: planners only ask if it runs, is ready, ended or is gone."""
     if change.table != "tasks" or change.before is None or change.after is None:
         return True
     before, after = cast(objects.Task, change.before), cast(objects.Task, change.after)

@@ -1,6 +1,6 @@
-"""One pass of the orchestrator: from what is wanted and reported to the next transaction. Pure.
+"""Runs one pass of the orchestrator: writes to a draft the changes that desired and reported state call for. Pure.
 
-A plan that has been applied leads to an empty one, until something is reported or the wake-up time comes.
+Once those are committed, another pass changes nothing until a host reports something or the wake-up time comes.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from raft.store import Store
 
 @dataclass(frozen=True)
 class PassResult:
-    """`wake_at_unix_ms`: when to look again though nothing changed (back-off, settling); None: never.
-    `more`: the bound on one pass was reached; look again at once."""
+    """Tells the caller when to plan again. `wake_at_unix_ms`: the time to do so even without changes (back-off,
+    settling); None means never. `more`: the pass hit its size limit, so the next should follow at once."""
 
     wake_at_unix_ms: int | None
     more: bool
-    # For the agenda:
-    planned: Mapping[str, PendingWork] = field(default_factory=dict)  # the services that it got through
-    waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may take further
+    # For the work queue:
+    planned: Mapping[str, PendingWork] = field(default_factory=dict)  # the services that were fully planned
+    waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may unblock
     last_wake_at_unix_ms: int | None = None  # of the steps that come after the services
 
 
@@ -62,7 +62,7 @@ def plan(
     apps, files = set(scope.apps), set(scope.files)
     for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
         stored = store.get(objects.Service, service_id)
-        if stored is not None and stored != service:  # it has gone, or gone back, or its rollout has ended
+        if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended
             apps.add((stored.meta.tenant, stored.app))
             files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
     waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
@@ -82,7 +82,7 @@ def plan(
 
 
 def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:
-    """A service whose tasks follow those of another one comes after that."""
+    """Returns the sort key for planning: a service that shares another's namespaces comes after it."""
     service = store.get(objects.Service, service_id)
     if service is None:
         return False, 0, service_id
@@ -102,7 +102,7 @@ def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope
             service_id, _plan_one_service, draft, nodes, service_id, scope.services[service_id]
         )
         if not draft.full:
-            planned[service_id] = pending_work or PendingWork(frozenset())  # the agenda brings one with a fault back
+            planned[service_id] = pending_work or PendingWork(frozenset())  # the work queue retries faulted ones
         draft.forget_unchanged(objects.Service, service_id)
     return planned
 

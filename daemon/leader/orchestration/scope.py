@@ -1,4 +1,4 @@
-"""What one pass of the orchestrator looks at. Pure."""
+"""Defines which objects one pass of the orchestrator plans. Pure."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ AppName = tuple[str, str]  # tenant, app
 
 @dataclass
 class Scope:
-    """Ids, which need not exist any more."""
+    """Holds the ids of the objects to plan, which may no longer exist."""
 
     services: dict[str, set[int] | None] = field(default_factory=dict)  # with their slots; None: the whole service
     nodes: set[str] = field(default_factory=set)  # for the host pools of tenants
     volumes: set[str] = field(default_factory=set)
     apps: set[AppName] = field(default_factory=set)  # which may be empty, or have unused networks
     files: set[str] = field(default_factory=set)  # which may be unused
-    last: bool = True  # the steps that come after all services are taken too: drains, placement, floating addresses
+    last: bool = True  # also run the final steps, which follow all services: drains, placement, floating addresses
 
     @classmethod
     def everything(cls, store: Store) -> Scope:

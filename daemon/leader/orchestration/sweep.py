@@ -1,4 +1,4 @@
-"""The safety net: plans everything, a slice at a time, to find work that the agenda has missed. It commits nothing."""
+"""Plans everything, a slice at a time, as a safety net for work that the work queue missed. It commits nothing."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ WEIGHT_MAX = 200  # of a slice, as in work_queue.py: under 10 ms
 
 
 class Sweep:
-    """Of one time in office."""
+    """Runs the sweeps of one leader term."""
 
     def __init__(self, store: Store, work_queue: WorkQueue) -> None:
         self._store = store
@@ -27,11 +27,11 @@ class Sweep:
 
     @property
     def under_way(self) -> bool:
-        """The last step was not the last of its sweep."""
+        """Returns whether the current sweep has slices left."""
         return self._next is not None
 
     def step(self, now_unix_ms: int) -> list[str]:
-        """Plans the next slice. If that would change objects, puts it on the agenda and returns their names."""
+        """Plans the next slice. If that would change objects, queues the slice and returns their names."""
         if self._next is None:
             self._slices = self._sliced()
             self._next = next(self._slices)
@@ -78,7 +78,7 @@ class Sweep:
         yield from ((Scope(files={each}), 1) for each in sorted(everything.files))
 
     def _slots(self, service: objects.Service) -> set[int]:
-        """All that have a task, or may need one."""
+        """Returns all slots that have a task or may need one."""
         slots = {task.slot for task in self._store.table(objects.Task).by("service", service.meta.id)}
         if follows_hosts(service.spec):
             return slots.union(node.network.ordinal for node in self._store.table(objects.Node))

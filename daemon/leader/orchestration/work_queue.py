@@ -1,7 +1,8 @@
-"""What the orchestrator has to look at: what changes have touched, and what waits for a time. Pure, but for its notes.
+"""Tracks what the orchestrator must plan: objects affected by changes, and timers. Pure, except for its own state.
 
-The services that are due at one moment make a round. A large round is planned in slices, and its last one places the
-pending tasks, so that those of all services compete. A round that takes too long ends early, and the next goes on.
+The services that are due at one moment form a round. A large round is planned in slices, and the last slice places
+the pending tasks, so that those of all services compete. A round that takes too long ends early; the next one
+continues.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _AT_REST = PendingWork(frozenset())
 
 
 class WorkQueue:
-    """Of one time in office; its first round is everything. Call `plan`, and `committed` if the plan was."""
+    """Queues one term's work; the first round covers everything. Call `plan`, then `committed` after the commit."""
 
     def __init__(
         self, store: Store, slice_weight_max: float = SLICE_WEIGHT_MAX, boundary: RoundFaultBoundary = NO_BOUNDARY
@@ -51,15 +52,15 @@ class WorkQueue:
         self._round_unix_ms = 0
         self._open: Scope | None = None  # of a plan that is not known to be committed
         self._waiting = Scope()
-        self._pending_work: dict[str, PendingWork] = {}  # of services that are restless or wait for a time
+        self._pending_work: dict[str, PendingWork] = {}  # of services with unsettled slots or a timer
         self._restless: dict[AppName, set[str]] = {}
         self._apps: dict[str, AppName] = {}  # of those in `_restless`
-        self._timers: list[tuple[int, str]] = []  # a heap; `_pending_work` tells which still count
+        self._timers: list[tuple[int, str]] = []  # a heap; valid only if `_pending_work` has the same time
         self._last_wake_at_unix_ms: int | None = None
 
     @property
     def in_round(self) -> bool:
-        """Services are known to be due, so the next pass should follow at once."""
+        """Returns whether services are known to be due, so that the next pass should follow at once."""
         return bool(self._due.services)
 
     @property
@@ -73,7 +74,7 @@ class WorkQueue:
         return self._pending_work.get(service_id, _AT_REST)
 
     def due(self, now_unix_ms: int) -> Scope:
-        """All that coming passes will look at, as far as is known now. Never alter it."""
+        """Returns everything that coming passes are known to cover. Do not modify the result."""
         self._collect(now_unix_ms)
         known = Scope()
         for part in (self._due, self._waiting, Scope.of(self.store, self.boundary.faults)):
@@ -81,7 +82,7 @@ class WorkQueue:
         return known
 
     def add(self, scope: Scope) -> None:
-        """Has the next round look at that too."""
+        """Adds the scope to the next round."""
         self._due.add(scope)
 
     def plan(self, draft: Draft) -> PassResult:
@@ -111,7 +112,7 @@ class WorkQueue:
         return plan(draft, scope, self.boundary)
 
     def committed(self, planned: PassResult) -> None:
-        """Of the last plan."""
+        """Records that the changes of the last `plan` were committed."""
         scope, self._open = self._open, None
         assert scope is not None
         for service_id, pending_work in planned.planned.items():
@@ -124,7 +125,7 @@ class WorkQueue:
             self.boundary.end_round()
 
     def _urgency(self, service_id: str) -> tuple[int, bool]:
-        """By priority; then single slots, where something has happened to a task, before whole services."""
+        """Returns a sort key: by priority, then single slots whose tasks changed before whole services."""
         service = self.store.get(Service, service_id)
         return -service.spec.precedence.priority if service else 0, self._due.services[service_id] is None
 
@@ -176,12 +177,12 @@ class WorkQueue:
         return ((before, table.get(identifier)) for identifier, before in changed.take().items())
 
     def _versions(self, kind: type[M]) -> Iterator[M]:
-        """The changed objects as they were, and as they are."""
+        """Yields the old and the new version of each changed object."""
         return (each for pair in self._changes(kind) for each in pair if each is not None)
 
     def _wake(self, service_ids: Iterable[str]) -> None:
         for service_id in service_ids:
-            self._due.add_service(service_id, ())  # a pass adds its restless slots
+            self._due.add_service(service_id, ())  # a pass adds its unsettled slots
 
     def _touch_by_time(self, now_unix_ms: int) -> Iterator[AppName]:
         while self._timers and self._timers[0][0] <= now_unix_ms:
@@ -235,7 +236,7 @@ class WorkQueue:
 
 
 def weight_of(store: Store, service_id: str, slots: set[int] | None) -> int:
-    """Of planning a service, or these slots of it."""
+    """Returns the estimated cost of planning a service, or these slots of it."""
     if slots is not None and has_separate_slots(store.get(Service, service_id)):
         return SERVICE_WEIGHT + SLOT_WEIGHT * len(slots)
     return SERVICE_WEIGHT + len(store.table(Task).ids_by("service", service_id))

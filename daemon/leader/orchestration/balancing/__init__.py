@@ -1,1 +1,1 @@
-"""Moves running tasks: for a better balance, and away from hosts in trouble."""
+"""Moves running tasks, to balance the hosts and to relieve hosts under pressure."""

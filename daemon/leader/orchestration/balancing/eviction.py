@@ -1,8 +1,8 @@
-"""Which task leaves a host that has been short of something for a while, or has something broken. Pure.
+"""Chooses which task to move off a host that has been short of a resource, or partly broken, for a while. Pure.
 
-One after the other, a few at once, and by the rules of any move for a better balance (rebalance.py): the new task
-is ready before the old one stops, and what cannot be moved so stays. Where most hosts are in trouble at the same time,
-or are away, moving would only carry it to the others: nothing leaves then.
+Moves start one by one, with a few in progress at once, and follow the rules of rebalance.py: the new task is ready
+before the old one stops, and tasks that cannot move that way stay. If most hosts are under pressure or unavailable,
+nothing moves, since that would only spread the pressure.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from proto.rules.levels import WORKLOADS_LEVEL
 
-LEAVE_AFTER_MS = 60_000  # what is over by then was not worth a move
+LEAVE_AFTER_MS = 60_000  # shorter pressure is not worth a move
 AT_ONCE_MAX = 2
 EVERY_MS = 5_000
 
 
 def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[objects.Node]:
-    """Those that have been in trouble for long enough, the longest first; none where more than half of all are."""
+    """Returns the hosts under pressure for long enough, longest first; none if over half of all hosts are unhealthy."""
     is_under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
     if 2 * len(is_under_pressure) > len(nodes):
         return []
@@ -40,7 +40,7 @@ def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[ob
 
 
 def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
-    """Begins the next move away from such a host, if it is time and there is one."""
+    """Starts the next move off a host under pressure, if one is due and possible."""
     draft.boundary = boundary
     nodes = draft.store.table(objects.Node).by_id()
     leaving = hosts_to_leave(nodes.values(), draft.now_unix_ms)
@@ -59,7 +59,7 @@ def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
 
 
 def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.Node], scheduler: Scheduler) -> bool:
-    """The task of the lowest priority that may move and has a place, of these the youngest."""
+    """Moves the lowest-priority, then youngest, movable task that fits elsewhere. Returns whether there was one."""
     services: dict[str, objects.Service | None] = {}
     there = []
     for task in draft.store.table(objects.Task).by("node", source.meta.id):

@@ -1,12 +1,11 @@
-"""Which task had better be on another host: from fuller hosts to emptier ones, one move after the other. Pure.
+"""Chooses tasks to move from fuller hosts to emptier ones, one move at a time. Pure.
 
-A move must make the placement strictly better, level by level, as the scheduler ranks hosts: first how the tasks of the
-service lie over what it is to be spread over, over hosts, and over zones; then, where that stays as it is, how much of
-the hosts is reserved; then, of tasks that reserve nothing, how many tasks hosts have. On each level what gets smaller
-is the sum of squares, over hosts or groups of them, and nothing on the levels before changes, of this service or of
-another: so no row of moves comes back to where it began, and each row ends. A level counts only from a difference on
-that is worth the move; of moves that are equal there the levels below it choose. What the task must have (constraints,
-room, affinities that are required) it finds on the new host too, and it is liked there no less.
+A move must strictly improve the placement, by the levels on which the scheduler ranks hosts: first the spread of the
+service's tasks over its spread keys, hosts and zones; then, if that is unchanged, the reserved share of the hosts;
+then, for tasks that reserve nothing, the hosts' task counts. A move lowers the sum of squares (over hosts or host
+groups) on one level and changes no earlier level of any service, so a sequence of moves never cycles and always
+ends. A level counts only if the difference is worth a move; lower levels break ties. The new host must meet the
+task's requirements (constraints, resources, required affinities) and match its preferences at least as well.
 """
 
 from __future__ import annotations
@@ -34,17 +33,17 @@ from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 
-LOAD_STEP = LOAD_PARTS // 10  # so much fuller is the old host than the new one will be
-GIVEN_UP_MS = 1_800_000  # a service of which a task did not get ready elsewhere is left alone for so long
+LOAD_STEP = LOAD_PARTS // 10  # the old host must be this much fuller than the new one will be
+GIVEN_UP_MS = 1_800_000  # a service is skipped this long after a moved task failed to become ready
 MOVES_PLANNED_MAX = 500
 OutOfTime = Callable[[], bool]
-Ranked = tuple[int, tuple[int, ...], int, int]  # level, what is gained there and on those below (< 0), old and new host
+Ranked = tuple[int, tuple[int, ...], int, int]  # level, negated gains there and below, old and new host
 _SPREAD_STEP = 2  # a move between counts that differ by one only swaps them
 
 
 @dataclass(frozen=True)
 class Move:
-    """`task` is on `source` and would be better on `target`."""
+    """Proposes to move `task` from `source` to `target`."""
 
     task: objects.Task
     source: objects.Node
@@ -53,7 +52,7 @@ class Move:
 
 
 def left_alone(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> str:
-    """Why no task of the service is moved, for now or at all, in words; empty where they may be."""
+    """Returns why the service's tasks must not be moved, for now or ever; empty if they may be."""
     spec, tasks = service.spec, draft.tasks_of(service.meta.id)
     if service.removing:
         return "it is being removed"
@@ -87,7 +86,7 @@ def left_alone(draft: Draft, service: objects.Service, nodes: Mapping[str, objec
 
 
 class Balance:
-    """The cluster as it would be after the moves that were made so far."""
+    """Models the cluster as it would be after the moves made so far."""
 
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         self._draft = draft
@@ -97,7 +96,7 @@ class Balance:
         self._loads: Numbers | None = None  # of all hosts, until a move is made
 
     def best_move(self, service: objects.Service, created_unix_ms_max: int) -> Move | None:
-        """Of a task of the service; None: none has a better place. Tasks that are younger stay."""
+        """Returns the best move for a task of the service, or None. Tasks created after the given time stay."""
         tasks = self._movable(service)
         by_host: dict[int, objects.Task] = {}
         for task in sorted(tasks, key=age_key):  # the youngest of each host
@@ -119,7 +118,7 @@ class Balance:
         return self._move(best[1], best[0]) if best is not None else None
 
     def make(self, move: Move) -> None:
-        """From now on the task counts where it is moved to."""
+        """Counts the task on its target host from now on."""
         hosts, tasks = self._scheduler.hosts, self._tasks[move.task.service_id]
         self._scheduler.move(move.task, hosts.index[move.source.meta.id], hosts.index[move.target.meta.id])
         there = objects.Task()
@@ -135,7 +134,7 @@ class Balance:
         return self._tasks[service.meta.id]
 
     def _uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
-        """Whether any level could make any difference to any task of the service: mostly not, at little cost."""
+        """Returns whether any level could favour moving a task of the service. This cheap check is usually false."""
         own, hosts, asked = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts, spec_of(task).resources
         columns = [own.by_host]
         for keys, _ in spread_keys(spec_of(task)):
@@ -153,7 +152,7 @@ class Balance:
         return bool(reserves and self._loads[sources].max() - self._loads[fits].min() >= LOAD_STEP)
 
     def _target(self, task: objects.Task, source: int, fits: Flags) -> Ranked | None:
-        """The best move of the task; None: it is best where it is."""
+        """Returns the best move for the task, or None if it is best where it is."""
         allowed = fits.copy()
         allowed[source] = False
         own = self._scheduler.tasks_of(task.service_id)
@@ -185,8 +184,7 @@ class Balance:
         return level, tuple(gains), source, int(rows[gain.argmax()])
 
     def _spread(self, task: objects.Task, source: int) -> Iterator[Numbers]:
-        """Level by level, of every host: how many tasks of the service are more at the source than there; 1 where it
-        makes no difference."""
+        """Yields, per level and by host, how many more tasks of the service the source has; 1 means no difference."""
         own, hosts = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
@@ -199,7 +197,7 @@ class Balance:
                 yield own.by_host[source] - own.by_host
 
     def _by_load(self, asked: objects.Resources, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
-        """Of each of these hosts what a move there gains, and whether that is worth it."""
+        """Returns, for each of these hosts, the gain in load balance from a move there and whether it is worth it."""
         hosts, cpu, memory = self._scheduler.hosts, asked.cpu_reserved_millis, asked.memory_reserved_bytes
         full, emptied = hosts.load_at(source, 0, 0), hosts.load_at(source, -cpu, -memory)
         before, after = hosts.load(rows, 0, 0), hosts.load(rows, cpu, memory)
@@ -207,7 +205,7 @@ class Balance:
         return gain, (full - after >= LOAD_STEP) & (gain > 0)
 
     def _by_count(self, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
-        """The same by how many tasks hosts have."""
+        """Returns the same as `_by_load`, measured in task counts."""
         count = int(self._scheduler.hosts.task_count[source])
         gain = count - self._scheduler.hosts.task_count[rows]
         return gain, gain >= max(_SPREAD_STEP, count // 4 + 1)
@@ -240,7 +238,7 @@ class Balance:
 def planned_moves(
     draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node], out_of_time: OutOfTime
 ) -> tuple[list[Move], bool]:
-    """All moves in their order, with the cluster as it is; and whether these are all, or there was no time for more."""
+    """Returns the moves for the current cluster in order, and whether it found all within its limits."""
     balance, moves = Balance(draft, nodes), list[Move]()
     again = True
     while again:
@@ -260,7 +258,7 @@ def planned_moves(
 
 
 def _needs_more_than_any_host(spec: objects.ServiceSpec) -> bool:
-    """A host that has room for a task of another service may have none for one of this."""
+    """Returns whether the spec has requirements that a host chosen for another service's task may not meet."""
     asked = spec.resources
     reserves = asked.cpu_reserved_millis or asked.memory_reserved_bytes or asked.devices
     bound = spec.constraints or spec.zones.counts
@@ -278,11 +276,11 @@ def _at_rest(draft: Draft, service: objects.Service, task: objects.Task, nodes: 
     )
 
 
-# When a move is begun: what was asked for and what is set, one move after the other, never too many at once.
+# When moves start: on request or automatically, one after the other, and never too many at once.
 
 
-MOVES_A_MINUTE_MAX = 10  # where the cluster says nothing else
-AFTER_MS = 60_000  # by itself: nothing has changed for so long
+MOVES_A_MINUTE_MAX = 10  # default of the cluster setting
+AFTER_MS = 60_000  # automatic rebalancing waits until nothing has changed for this long
 MOVES_AT_ONCE_MAX = 4
 
 Name = tuple[str, str, str]
@@ -290,8 +288,7 @@ Name = tuple[str, str, str]
 
 @dataclass(frozen=True)
 class Round:
-    """One walk over all services, in as many looks as its time takes: the name of the last that was looked at, and
-    whether a move was begun on the way."""
+    """Tracks a walk over all services across polls: the last service checked, and whether a move started."""
 
     after: Name = ("", "", "")
     moved: bool = False
@@ -299,7 +296,7 @@ class Round:
 
 @dataclass(frozen=True)
 class RebalanceResult:
-    """`again_unix_ms`: a look before that is of no use. `round`: where the next one goes on."""
+    """Holds the earliest useful time for the next poll (`again_unix_ms`) and where that poll resumes (`round`)."""
 
     again_unix_ms: int
     round: Round
@@ -311,8 +308,8 @@ def plan_rebalancing(
     out_of_time: OutOfTime,
     boundary: RoundFaultBoundary = NO_BOUNDARY,
 ) -> RebalanceResult:
-    """Begins the next move if it is time; ends what was asked for when a whole round has found nothing to move.
-    `out_of_time`: the rest is for the next look."""
+    """Starts the next move if one is due, and ends a requested rebalance when a whole round finds nothing to move.
+    Once `out_of_time` is true, the rest is left to the next poll."""
     draft.boundary = boundary
     draft.needs(WORKLOADS_LEVEL)
     for cluster in draft.store.table(objects.Cluster):
@@ -364,12 +361,12 @@ def _begin_best_move(draft: Draft, balance: Balance, service: objects.Service, c
 
 
 def name_key(service: objects.Service) -> Name:
-    """Sorts services by their names."""
+    """Returns the key that sorts services by name."""
     return (service.app, service.meta.name, service.meta.id)
 
 
 def in_scope(store: Store, service_id: str) -> Sequence[objects.Service]:
-    """One service, or all in the order of their names."""
+    """Returns the given service, or all services sorted by name if the id is empty."""
     if service_id:
         service = store.get(objects.Service, service_id)
         return [service] if service is not None else []
@@ -377,7 +374,7 @@ def in_scope(store: Store, service_id: str) -> Sequence[objects.Service]:
 
 
 def under_way(draft: Draft, task: objects.Task) -> bool:
-    """It is not ready yet, or what it takes over from has not ended."""
+    """Returns whether the task's move is in progress: it has not settled, or the task it replaces has not ended."""
     now = draft.now_unix_ms
     if not moves(task) or not wanted(task) or task.meta.created_unix_ms + READY_MS_MAX <= now:
         return False
@@ -388,7 +385,7 @@ def under_way(draft: Draft, task: objects.Task) -> bool:
 
 
 def _quiet(draft: Draft, nodes: Iterable[objects.Node], after_ms: int) -> bool:
-    """No host has come or gone lately, and no task waits for one."""
+    """Returns whether no host has changed state recently and no task is pending."""
     if any(node.state_since_unix_ms > draft.now_unix_ms - after_ms for node in nodes):
         return False
     return not draft.store.table(objects.Task).where(pending)

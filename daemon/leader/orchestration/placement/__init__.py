@@ -1,1 +1,1 @@
-"""Which host a pending task gets, or why none."""
+"""Chooses a host for each pending task, or explains why none fits."""

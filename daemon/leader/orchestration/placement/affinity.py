@@ -1,6 +1,6 @@
-"""Where the tasks of a service lie to each other and to those of others: bounds, what is required, what is liked. Pure.
+"""Applies the rules on where tasks run relative to others: per-host limits, required and preferred affinities. Pure.
 
-A task that is being replaced within its slot does not count against the one that replaces it: both are one replica.
+A task that is being replaced within its slot does not count against its replacement: both are one replica.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ HOST_KEY = "node.id"
 
 @dataclass(frozen=True)
 class Guard:
-    """A service whose tasks, where they are, keep those of another away: the reverse of its required anti-affinity."""
+    """Describes a service whose tasks keep another's away: the reverse direction of its required anti-affinity."""
 
     service: str
     same: tuple[str, ...]
@@ -30,13 +30,13 @@ class Guard:
 
 
 def near(affinity: objects.Affinity) -> tuple[str, ...]:
-    """Keys whose values are the same of hosts that count as near."""
+    """Returns the topology keys: hosts with equal values for them count as near each other."""
     return (affinity.same or HOST_KEY,)
 
 
 class Rules:
-    """What holds for a task because of where others are now. `own`: its service's tasks; `other` finds those of a
-    service of its app by name; `slot`: of the task, where one of that slot is somewhere already, else 0."""
+    """Holds the rules for a task that depend on where other tasks are. `own`: its service's tasks. `other` finds
+    those of a service of its app by name. `slot`: the task's slot if a task of that slot is already placed, else 0."""
 
     def __init__(
         self,
@@ -64,11 +64,11 @@ class Rules:
         self.about_itself = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:
-        """Differs when tasks of other services came that these rules are about."""
+        """Returns a value that changes when a task is added to another service that these rules refer to."""
         return tuple([len(tasks.log) for tasks in self._watched]) if self._watched else ()
 
     def filters(self) -> Iterator[Filter]:
-        """What must hold on a host."""
+        """Yields the filters for the per-host limit and the required affinities."""
         if self._per_node_max:
             yield self._bound_filter()
         for affinity in self._affinities:
@@ -82,7 +82,7 @@ class Rules:
             yield Filter(Refusal(f"guard {guard.service}{where}", f"has {words}", f"have {words}", remedy), counts > 0)
 
     def liking(self) -> Numbers:
-        """By host, how much of what the task prefers it has: the sum of the weights."""
+        """Returns, by host, the sum of the weights of the preferences that it meets."""
         total = self._hosts.zeros()
         for affinity in self._affinities:
             if affinity.required:
@@ -95,8 +95,8 @@ class Rules:
         return total
 
     def after(self, host: int) -> Iterator[tuple[Numbers, int | None]]:
-        """Once the service, and only it, has got one task there more: hosts, and by how much more they are liked; None:
-        they do not fit any more."""
+        """Yields the effects of one more task of this service alone on `host`: hosts with the change in their
+        preference score, or with None if they no longer fit."""
         if self._per_node_max and self.own.slots_by_host[host] >= self._per_node_max:
             yield np.array([host]), None
         for affinity in self._own_affinities:
@@ -131,7 +131,7 @@ class Rules:
         remedy = f"run a task of {affinity.service} there, or make the affinity optional"
         refuses = ~flags
         if affinity.service == self._service and not flags.any():
-            refuses = flags  # the first of its own may be anywhere
+            refuses = flags  # the first task of a service with affinity to itself may go anywhere
         return Filter(Refusal(f"far {affinity.service}{where}", f"has {words}", f"have {words}", remedy), refuses)
 
     def _near_flags(self, affinity: objects.Affinity) -> Flags:

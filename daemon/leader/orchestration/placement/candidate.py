@@ -1,4 +1,4 @@
-"""A pending task to a host: gates, image, volumes, and what it is assigned. Pure."""
+"""Prepares a pending task for the scheduler (preconditions, image, volumes) and assigns it to a host. Pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from spec.words import names_text
 
 
 def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
-    """Notes the image's content once it is known; until then the service's tasks are pending."""
+    """Records the image's digest in the service once it is known; until then its tasks stay pending."""
     if service.image_digest:
         return service
     image = find_image(draft.store, scopes_for(draft.store, service), service.spec.container.image)
@@ -41,7 +41,7 @@ def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
 def candidate_of(
     draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Candidate | str:
-    """What the scheduler is to find a host for; or why the task waits, whatever hosts there are."""
+    """Returns the scheduler's input for the task, or the reason why it must wait regardless of hosts."""
     reference = spec_of(task).container.image
     digest = task.image_digest or (service.image_digest if task.generation == service.generation else "")
     scopes = scopes_for(draft.store, task)
@@ -86,7 +86,7 @@ def candidate_of(
         node_id = next(iter(hosts_of_slots(draft.store, [task.slot], nodes)), "")
         if not node_id:
             return "its host has left the cluster"
-    if task.move.node_id and not assigned(task):  # where it has got to, it may leave again
+    if task.move.node_id and not assigned(task):  # once it has arrived, it may move again
         node_id = task.move.node_id
         if node_id not in nodes:
             return "the target host has left the cluster"
@@ -108,31 +108,31 @@ def candidate_of(
 
 
 def _writable_remote(spec: objects.ServiceSpec) -> str:
-    """The target of the first such mount; empty where there is none."""
+    """Returns the target of the first writable remote mount; empty if there is none."""
     remotes = (each for each in spec.container.mounts if each.kind == objects.Mount.KIND_REMOTE)
     return next((each.target for each in remotes if not each.read_only), "")
 
 
 def ignores_slots(spec: objects.ServiceSpec) -> bool:
-    """Whether `candidate_of` gives the same for all its tasks that begin their slots afresh."""
+    """Returns whether `candidate_of` gives the same result for all tasks of the spec that `begins_afresh` accepts."""
     return not (named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec))
 
 
 def begins_afresh(draft: Draft, task: objects.Task) -> bool:
-    """Nothing of an earlier task of its slot is left on a host, and it takes over from none."""
+    """Returns whether the task takes over from no other, and no earlier task of its slot is left on a host."""
     in_slot = draft.tasks_of(task.service_id, (task.slot,))
     return not task.inherits and not task.HasField("move") and all(map(gone, in_slot))
 
 
 def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
-    """Those that need room in a pool."""
+    """Returns the volumes that still need space in a pool."""
     return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
 
 
 def _barred(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
 ) -> Barred:
-    """`only`: the one host that the task may be on, if there is one."""
+    """Returns the hosts without room for the task's spec or new volumes. `only`: the one allowed host, if any."""
     full = hosts_without_room(draft, task, nodes)
     if not (new := unplaced(volumes)):
         return full
@@ -148,7 +148,7 @@ def assign(
     address: str,
     devices: Sequence[objects.AllottedDevice] = (),
 ) -> None:
-    """The task is the node's from now on, at an address that is leased to it, and has these devices of it."""
+    """Assigns the task to the node, with its leased address and these devices."""
     task = candidate.task
     for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
         draft.create(each)
@@ -181,7 +181,7 @@ def assign(
 
 
 def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """A host that is back may still run the slot's lost task, which is then kept."""
+    """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs."""
     for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
         other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
         if other is not None and resumable(other) and node is not None and node.state != objects.NODE_STATE_DOWN:
@@ -190,9 +190,9 @@ def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, obje
 
 
 def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """A slot's volumes are used by one of its tasks at a time, and a stateful slot has one task at a time. Where the
-    earlier one is on a host that is down, the scheduler's own words about that host say more of a volume; a stateful
-    slot waits for that host, whose task may be running still: nobody can know."""
+    """Returns a reason to wait for an earlier task: a slot's volumes serve one task at a time, and a stateful slot
+    has one task at a time. If the earlier task's host is down, the scheduler gives the better message for a volume;
+    a stateful slot waits for that host, since its task may still be running."""
     volumes, stateful = set(named_volumes(spec_of(task))), spec_of(task).HasField("stateful")
     if not volumes and not stateful:
         return ""

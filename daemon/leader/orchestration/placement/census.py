@@ -1,7 +1,7 @@
-"""What the tasks of the cluster take of hosts and quotas, for one plan, without a walk through them. Pure.
+"""Gives a pass the host resources and quotas that the cluster's tasks use, without iterating over all tasks. Pure.
 
-A ledger that follows the store has the sums. A plan corrects them by the tasks that it has changed, and the scheduler
-is told of other tasks only when they matter to one that it places: by service, affinity, port or device.
+A ledger that follows the store keeps the sums, and a pass corrects them for the tasks that it changed. The scheduler
+learns of other tasks only when they matter to one that it places: by service, affinity, port or device.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Taken = tuple[int, int, int, int]  # see `Hosts.take`
 
 
 class Ledger:
-    """For `Table.derived`, of tasks."""
+    """Sums, via `Table.derived`, the resources that tasks take on each host."""
 
     def __init__(self) -> None:
         self._taken: dict[str, Taken] = {}  # by node id
@@ -47,7 +47,7 @@ class Ledger:
                 self._behind.add(node_id)
 
     def hosts(self, nodes: Mapping[str, Node]) -> Hosts:
-        """With all stored tasks on them."""
+        """Returns the hosts with all stored tasks counted."""
         if nodes != self._table.by_id:
             self._table = HostTable(dict(nodes), self._table)
             taken = [self._taken.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
@@ -62,7 +62,7 @@ class Ledger:
 
 
 class Ordinary:
-    """For `Table.derived`, of tasks: those of which only the slot and the host matter to others."""
+    """Indexes, via `Table.derived`, the live tasks without ports or devices: only their slot and host matter."""
 
     def __init__(self) -> None:
         self.places: dict[str, dict[int, dict[str, tuple[int, str]]]] = {}  # by service, generation and id
@@ -80,7 +80,7 @@ class Ordinary:
 
 
 class TenantUse:
-    """For `Table.derived`, of tasks: what each tenant uses of a quota, and each of its services."""
+    """Sums, via `Table.derived`, the quota use of each tenant and each service."""
 
     def __init__(self) -> None:
         self._tenants: dict[str, Use] = {}
@@ -93,7 +93,7 @@ class TenantUse:
                 self._behind[task.service_id] = task.meta.tenant
 
     def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
-        """By tenant, without these services (id -> tenant)."""
+        """Returns the use by tenant, without that of these services (id -> tenant)."""
         for service_id, tenant in self._behind.items():
             was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
             self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.beyond(was))
@@ -107,7 +107,7 @@ class TenantUse:
 
 
 class Census:
-    """The tasks of all tenants, as a plan has them when this is made."""
+    """Gives access to the tasks of all tenants, as the draft has them at construction."""
 
     def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
@@ -119,7 +119,7 @@ class Census:
         self._asked: set[Hashable] = set()
 
     def where(self, matches: Callable[[Task], bool]) -> list[Task]:
-        """As `Table.where`."""
+        """Works like `Table.where`, with the draft's changes applied."""
         return self._laid_over(self._table.where(matches), matches)
 
     def of_services(self, ids: Collection[str]) -> list[Task]:
@@ -127,7 +127,7 @@ class Census:
         return self._laid_over(stored, lambda task: task.service_id in ids)
 
     def slots_on_hosts(self, service_id: str) -> set[int]:
-        """Those with a stored task of which something is left on a host."""
+        """Returns the slots with a stored task that is not yet gone from its host."""
         versions = self._table.derived(Ordinary).places.get(service_id, {})
         slots = {slot for places in versions.values() for slot, _ in places.values()}
         return slots.union(task.slot for task in self._table.grouped(_unusual, service_id) if not gone(task))
@@ -152,7 +152,7 @@ class Census:
         return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
 
     def quotas(self, pending: Iterable[Task]) -> Quotas:
-        """For placing these."""
+        """Returns the quota accounting needed to place these tasks."""
         tenants = [tenant for tenant in self._store.table(Tenant) if tenant.HasField("quota")]
         bounded = {tenant.meta.name for tenant in tenants}
         services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in bounded}
@@ -172,7 +172,7 @@ class Census:
         return found + [task for task in self._changed.values() if task is not None and matches(task)]
 
     def _related(self, task: Task) -> Iterator[Related]:
-        """The stored tasks that matter to this one, each once in a plan."""
+        """Yields the stored tasks that matter to this one, each once per pass."""
         if not self._is_new((task.service_id, task.generation, bool(spec_of(task).resources.devices))):
             return
         table, ids = self._table, [task.service_id]
@@ -206,7 +206,7 @@ class Census:
 
 
 def _taken_by(task: Task) -> Taken:
-    """As the scheduler counts a task on a host, unless it is waited for."""
+    """Returns what the task takes on its host, as the scheduler counts it unless the task may be resumed."""
     if ended(task):
         return 0, 0, int(not gone(task)), 0
     resources = spec_of(task).resources

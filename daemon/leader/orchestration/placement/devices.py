@@ -1,7 +1,7 @@
-"""Devices of hosts as the scheduler counts them: who holds which, and which ones a task would get. Pure.
+"""Tracks host devices for the scheduler: which tasks hold which, and which a new task would get. Pure.
 
-A host tells devices by name and the units that each is made of (runtime/cdi/devices.py). What is held is units: by one
-task alone, or by several where all of them got the unit under a name that is shared. A task holds its devices from its
+A host reports its devices by name, with the units that each consists of (runtime/cdi/devices.py). Tasks hold units:
+one task exclusively, or several if all got the unit under a shared device name. A task holds its devices from its
 assignment until nothing of it is left on the host.
 """
 
@@ -30,7 +30,7 @@ class Holder:
 
 @dataclass
 class _Row:
-    """One host. `version` counts changes of who holds what."""
+    """Holds one host's devices and their holders. `version` counts changes to the holders."""
 
     devices: Sequence[objects.HostDevice]
     by_name: Mapping[tuple[str, str], objects.HostDevice] = field(default_factory=dict)
@@ -39,10 +39,10 @@ class _Row:
 
 
 class DeviceStock:
-    """Of all hosts, by their rows."""
+    """Tracks the devices of all hosts, by host row."""
 
     def __init__(self, offers: Mapping[int, Offer]) -> None:
-        """`offers`: of the hosts that have any."""
+        """Takes the `offers` of the hosts that have devices."""
         self._rows = {number: _Row(*offer) for number, offer in offers.items()}
         self._held: dict[str, tuple[int, Sequence[objects.AllottedDevice]]] = {}
         self._possible: dict[tuple[int, RequestsKey], bool] = {}
@@ -50,23 +50,23 @@ class DeviceStock:
 
     @property
     def rows(self) -> Iterable[int]:
-        """Hosts that have any."""
+        """Returns the rows of the hosts that have devices."""
         return self._rows.keys()
 
     def hold(self, row: int, task: objects.Task, devices: Sequence[objects.AllottedDevice]) -> None:
-        """The task has them from now on."""
+        """Records that the task holds these devices."""
         here = self._rows.setdefault(row, _Row(()))
         self._held[task.meta.id] = (row, devices)
         here.version += 1
         for device in devices:
             known = here.by_name.get((device.kind, device.name))
-            # Its files may be named otherwise by now: then it is both what it was and what it is.
+            # Its device files may have been renamed since: hold both the old and the current units.
             for unit in dict.fromkeys([*device.units, *(known.units if known is not None else ())]):
                 holder = Holder(task.meta.id, task, device.shared)
                 here.holders.setdefault(unit, []).append(holder)
 
     def release(self, task_id: str) -> None:
-        """The reverse of `hold`; nothing where the task holds none."""
+        """Reverses `hold`; does nothing if the task holds no devices."""
         row, _ = self._held.pop(task_id, (-1, ()))
         here = self._rows.get(row)
         if here is None:
@@ -76,11 +76,11 @@ class DeviceStock:
             here.holders[unit] = [each for each in holders if each.task_id != task_id]
 
     def held_by(self, task_id: str) -> Sequence[objects.AllottedDevice]:
-        """What was given to a task or held by it before."""
+        """Returns the devices that the task holds, whether from this pass or before."""
         return self._held.get(task_id, (-1, ()))[1]
 
     def allot(self, row: int, requests: Requests) -> list[objects.AllottedDevice] | None:
-        """What a task that asks so would get there now; None where it is not all there. Holds nothing as yet."""
+        """Returns the devices that the requests would get there now, or None if some are missing. Reserves nothing."""
         here = self._rows.get(row)
         if here is None:
             return None
@@ -91,7 +91,7 @@ class DeviceStock:
         return known[1]
 
     def possible(self, row: int, requests: Requests) -> bool:
-        """Whether the host has it all, if no task holds anything."""
+        """Returns whether the host could meet the requests if no task held any device."""
         here = self._rows.get(row)
         if here is None:
             return False
@@ -102,7 +102,7 @@ class DeviceStock:
         return known
 
     def holders_of(self, row: int, requests: Requests) -> Iterator[tuple[str, list[Holder]]]:
-        """Devices there that are meant, by "kind=name", and the tasks that keep them from another one."""
+        """Yields the matching devices on that host that are taken, as "kind=name", each with its holders."""
         here = self._rows[row]
         allotment = _Allotment(here, here.holders)
         for device in allotment.meant(requests):
@@ -117,7 +117,7 @@ def offer_of(node: objects.Node) -> Offer:
 
 
 def has_devices(node: objects.Node, tasks: Iterable[objects.Task], requests: Requests) -> bool:
-    """Whether the host has it all left beside these tasks."""
+    """Returns whether the host can meet the requests while these tasks hold their devices."""
     stock = DeviceStock({0: offer_of(node)})
     for task in tasks:
         if task.devices and not gone(task):
@@ -126,13 +126,13 @@ def has_devices(node: objects.Node, tasks: Iterable[objects.Task], requests: Req
 
 
 def key_of(requests: Requests) -> RequestsKey:
-    """Tasks with the same one ask for the same."""
+    """Returns a hashable key that is equal for equal requests."""
     return tuple(request.SerializeToString(deterministic=True) for request in requests)
 
 
 class _Allotment:
-    """Devices for one task on one host: those that are named, then all of a kind, then any that are left so that every
-    request gets its number. Of several that suit, those that fewer share come first, then those with lower names."""
+    """Chooses devices for one task on one host: named ones first, then "all of a kind", then counted requests from
+    the rest. Among suitable devices it prefers those with fewer holders, then lower names."""
 
     def __init__(self, row: _Row, holders: dict[str, list[Holder]]) -> None:
         self._row = row
@@ -155,7 +155,7 @@ class _Allotment:
         ]
 
     def free(self, device: objects.HostDevice) -> bool:
-        """Whether a task may get it beside those that hold something of it."""
+        """Returns whether another task may get the device, given the holders of its units."""
         for unit in device.units:
             holders = self._holders.get(unit, ())
             if holders and not (device.shared and all(each.shared for each in holders)):
@@ -165,7 +165,7 @@ class _Allotment:
         return True
 
     def meant(self, requests: Requests) -> list[objects.HostDevice]:
-        """All that could be given for one of the requests, free or not."""
+        """Returns all devices that match one of the requests, free or not."""
         found: dict[tuple[str, str], objects.HostDevice] = {}
         for request in requests:
             named = [self._row.by_name.get((request.kind, name)) for name in request.names]
@@ -174,7 +174,7 @@ class _Allotment:
         return list(found.values())
 
     def _single(self, request: objects.DeviceRequest) -> list[objects.HostDevice]:
-        """One name for each unit of the kind, of those with the properties."""
+        """Returns one single-unit device for each unit that has the requested kind and properties."""
         wanted = [parsed for text in request.properties if (parsed := parse_property(text)) is not None]
         found: dict[str, objects.HostDevice] = {}
         for device in self._row.devices:
@@ -194,8 +194,7 @@ class _Allotment:
         return bool(single) and all(each.units[0] in self._units or self._give(each) for each in single)
 
     def _give_counted(self, wanted: Sequence[objects.DeviceRequest]) -> bool:
-        """A matching of requests and devices, by augmenting paths: each request may have any that suits it, and must
-        not lose to one that could have had another."""
+        """Matches requests to devices by augmenting paths, so none loses a device to one with an alternative."""
         suiting: list[list[objects.HostDevice]] = []
         known: dict[int, list[objects.HostDevice]] = {}
         for request in wanted:
@@ -227,6 +226,6 @@ def _has(device: objects.HostDevice, wanted: Iterable[tuple[str, bool, str]]) ->
 
 
 def _natural_key(device: objects.HostDevice) -> tuple[str, list[tuple[int, int, str]]]:
-    """2 before 10, and short names before the long ones that mean the same."""
+    """Returns a key that sorts 2 before 10, and short names before their longer aliases."""
     parts = _NUMBERS.split(device.name)
     return device.kind, [(0, int(part), "") if part.isdigit() else (1, 0, part) for part in parts if part]

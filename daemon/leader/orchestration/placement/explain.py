@@ -1,6 +1,6 @@
-"""Why a task runs nowhere yet: per host all that keeps it away, and what would help. Pure.
+"""Explains why a task is not placed yet: every refusal of each host, and what would help. Pure.
 
-Asks the scheduler itself about the state as it is now, so it says what the next plan would find.
+It runs the scheduler on the current state, so it reports what the next pass would find.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from raft.store import Store
 from raft.view import whole
 from spec.words import duration_text, names_text
 
-PENDING_EXAMINED_MAX = 50  # tasks of one question; what is left is counted
-HOSTS_TOLD_MAX = 200  # of one task; those with the least against them first
+PENDING_EXAMINED_MAX = 50  # tasks per request; the rest are only counted
+HOSTS_TOLD_MAX = 200  # per task; those with the fewest refusals first
 
 
 def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
-    """Of a task, or of all wanted tasks of a service; those with the same answer are one. Refused: there is none."""
+    """Explains one task, or all wanted tasks of a service, merging equal answers. Raises Refused if there is none."""
     found = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
     store = whole(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
     found = [store.get(objects.Task, task.meta.id) or task for task in found]
@@ -128,7 +128,7 @@ def _tell(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTask) -> None:
 
 
 def _stopped_before(draft: Draft, task: objects.Task) -> str:
-    """Where the task before it made room for another: for which."""
+    """Returns a clause that names the task that preempted the slot's previous task; empty if none did."""
     before = [other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and assigned(other)]
     last = max(before, key=age_key, default=None)
     if last is None or not last.HasField("preempted"):
@@ -141,7 +141,7 @@ def _examine(scheduler: Scheduler, candidate: Candidate, entry: why_pb2.WhyTask)
     try:
         found = scheduler.examine(candidate)
     except Refused:
-        return  # whatever the hosts are: the reason says so
+        return  # no host can fit, and the reason already says why
     found.sort(key=lambda each: len(each[1]))
     for node, refusals in found[:HOSTS_TOLD_MAX]:
         host = entry.hosts.add(node=node.meta.name)

@@ -1,8 +1,8 @@
-"""Why hosts do not take a task: one filter for each reason, which knows all hosts that it refuses and says so in words.
+"""Defines the scheduler's filters: one for each reason to refuse a task, with the hosts it refuses and a message.
 
-A filter is a column of flags; all that apply to a task are asked in order, and the first that refuses a host
-explains. Those that depend only on hosts and the service (`fixed_filters`) are made once for a service and plan; those
-on what is taken meanwhile for each task (`room_filters`; those on where other tasks are: affinity.py).
+A filter is an array of flags by host. A task's filters apply in order, and the first that refuses a host gives the
+reason. Those that depend only on the hosts and the service (`fixed_filters`) are built once per service and pass.
+Those that depend on other tasks are built for each task (`room_filters`, and affinity.py).
 """
 
 from __future__ import annotations
@@ -31,22 +31,23 @@ from runtime.features import APPARMOR, USER_NAMESPACES
 from spec.words import bytes_text, cpu_text, names_text
 
 NAMES_SHOWN_MAX = 3
-# What is said first; else what it lacks.
+# The order in which refusals are reported; conditions and missing features come last.
 AVAILABILITY_ORDER = {"down": 0, "unheard": 1, "silent": 2, "cordoned": 3, "draining": 4}
 
 
 @dataclass(frozen=True)
 class Filter:
-    """`free`: by host, what it could offer, where more would help. `room`: the end of tasks there removes it."""
+    """Marks the hosts that are refused for one reason. `free`: by host, the available amount of a resource that is
+    short. `room`: stopping tasks on the host can lift the refusal."""
 
     refusal: Refusal
     refuses: Flags
     free: Numbers | None = None
     room: bool = False
-    told: Callable[[int], Refusal] | None = None  # where there is more to say of one host
+    told: Callable[[int], Refusal] | None = None  # gives a more detailed refusal for one host
 
     def of(self, host: int) -> Refusal:
-        """About one host."""
+        """Returns the refusal with the details of one host."""
         if self.told is not None:
             return self.told(host)
         if self.free is None:
@@ -55,7 +56,7 @@ class Filter:
 
 
 def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
-    """What is against the node itself: its state, its availability, what it lacks."""
+    """Returns the refusals due to the node itself: its state, availability, conditions and missing features."""
     found = []
     if node.state == objects.NODE_STATE_DOWN:
         found.append(is_words("down", "bring {host} back, or remove it with `fairway node rm {host}`"))
@@ -82,8 +83,8 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
 def fixed_filters(
     hosts: Hosts, wanted: Iterable[constraints.Constraint], image: objects.Image, needs: Iterable[str] = ()
 ) -> list[Filter]:
-    """What does not change while a plan is made, besides volumes. Constraints come first: a host that they
-    leave out is of no interest, whatever its state. `needs`: of what a host may lack (`needs_of`)."""
+    """Returns the filters that stay the same during a pass, except for volumes. Constraints come first: the state of
+    a host that they exclude is of no interest. `needs`: required host features (`needs_of`)."""
     filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
     column, values = hosts.column("availability", availability_refusals)
     occurring = {refusal for refusals in values for refusal in refusals}
@@ -100,7 +101,7 @@ def fixed_filters(
 
 
 def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
-    """The hosts that are not for the tenant."""
+    """Yields filters for the hosts that the tenant may not use."""
     column, reasons = hosts.column(f"pool of {tenant}", partial(host_refusal, tenant=tenant))
     for number, why in enumerate(reasons):
         if why:
@@ -108,7 +109,7 @@ def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
 
 
 def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
-    """`ports` that the task publishes on its host, where a program of the host listens on them."""
+    """Returns filters for the hosts where another program listens on one of the task's host `ports`."""
     filters = []
     for port in ports:
         column, listening = hosts.column(("listens", port), partial(_listens, port))
@@ -120,7 +121,7 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
 
 
 def volume_filters(hosts: Hosts, barred: Iterable[tuple[str, Refusal]]) -> list[Filter]:
-    """`barred`: node ids, each with why it cannot take the task's new volumes."""
+    """Returns filters for `barred`: node ids, each with the reason why it cannot take the task's new volumes."""
     filters: dict[Refusal, Filter] = {}
     for node_id, refusal in barred:
         if refusal not in filters:
@@ -130,7 +131,7 @@ def volume_filters(hosts: Hosts, barred: Iterable[tuple[str, Refusal]]) -> list[
 
 
 def needs_of(spec: objects.ServiceSpec) -> Iterator[str]:
-    """What of `NodeDescription.lacks` a host of the task must have."""
+    """Yields the features that the task's host must have, as named in `NodeDescription.lacks`."""
     if any(port.protocol == "sctp" for port in spec.ports):
         yield SCTP
     if spec.container.host_network:
@@ -142,7 +143,7 @@ def needs_of(spec: objects.ServiceSpec) -> Iterator[str]:
 
 
 def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequence[HostPort] = ()) -> Iterator[Filter]:
-    """What is left on hosts now for a task that reserves so much and publishes `ports` on its host."""
+    """Yields filters for the hosts that are short of CPU, memory or addresses, or have one of `ports` taken."""
     for port in ports:
         taken = np.zeros(hosts.count, dtype=np.bool_)
         taken[hosts.hosts_with(port)] = True
@@ -165,8 +166,8 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
 
 
 def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
-    """One sentence for all hosts, each by the first filter that refuses it: "no host fits: host-1 is cordoned; 7 hosts
-    have less than ...". With what of it planners act on."""
+    """Returns one sentence that lists each host under the first filter that refuses it ("no host fits: host-1 is
+    cordoned; 7 hosts have less than ..."), and the obstacles that planners act on."""
     if not hosts.count:
         return "no host fits: the cluster has none", ()
     left = np.ones(hosts.count, dtype=np.bool_)
@@ -191,7 +192,7 @@ def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
 
 
 def amount_text(kind: str, amount: int) -> str:
-    """Of a refusal's kind that has amounts."""
+    """Formats an amount for a refusal of the kind "memory" or "cpu"."""
     return bytes_text(amount) if kind == "memory" else cpu_text(amount)
 
 
@@ -224,7 +225,7 @@ def _listens(port: HostPort, node: objects.Node) -> bool:
 
 def _lacks(need: str, node: objects.Node) -> bool:
     if need == HOST_NETWORK and node.description.HasField("permissions"):
-        return False  # filters.py knows more
+        return False  # `permission_filters` gives a better reason
     return need in node.description.lacks
 
 
@@ -253,7 +254,7 @@ HOLDERS_SHOWN_MAX = 3
 
 
 def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Filter]:
-    """Those that no end of tasks would help first. Nothing where nothing is asked for."""
+    """Yields filters for the requested devices, if any: first hosts that lack them, then where they are held."""
     if not requests:
         return
     by_kind: dict[str, list[int]] = {}
@@ -298,7 +299,7 @@ def _asked(requests: Requests) -> str:
 
 
 def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
-    """With who holds what on that host, as far as the tenant may know."""
+    """Returns the refusal extended by which tasks hold the devices on that host, as far as the tenant may know."""
     found = [
         f"{name} by {names_text([name_for(tenant, holder.task) for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
         for name, holders in hosts.devices.holders_of(row, requests)
@@ -312,7 +313,7 @@ def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: 
 
 
 def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[Filter]:
-    """None where all hosts have it."""
+    """Yields a filter for the hosts that lack the requested runtime, if any do."""
     wanted = container.isolation.runtime
     if not wanted:
         return
@@ -329,7 +330,7 @@ def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[
 def permission_filters(
     hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission], isolated: bool
 ) -> Iterator[Filter]:
-    """One for each thing that some host does not allow; none for tasks that ask for nothing."""
+    """Yields a filter for each permission that the task needs and some host does not grant."""
     asked = asks(spec_of(task).container)
     if not asked:
         return

@@ -1,4 +1,4 @@
-"""Notes in each node which tenants it is for, so that every planner can tell from the node alone. Pure."""
+"""Records in each node which tenants may use it, so that planners can tell from the node alone. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proto import objects_pb2 as objects
 
 
 def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str]) -> None:
-    """Of the nodes with these ids. Puts the changed nodes into `nodes` too."""
+    """Updates `closed_to` and `reserved_for` of the nodes with these ids, in the draft and in `nodes`."""
     if not ids:
         return
     tenants = sorted(draft.store.table(objects.Tenant), key=lambda tenant: tenant.meta.name)

@@ -1,6 +1,6 @@
-"""What hosts are, whatever runs on them: one row a host, in the order of their names. Pure.
+"""Caches the properties of hosts that do not depend on their tasks, with one row per host, sorted by name. Pure.
 
-A table lasts for as many plans as no node changes. The next one looks again only at the nodes that have.
+A table is reused by passes until a node changes. The next table recomputes only the nodes that changed.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from proto import objects_pb2 as objects
 
 V = TypeVar("V")
 
-KEPT_MAX = 256  # of properties and of what is made of them; beyond, all are worked out again
+KEPT_MAX = 256  # keys in each cache; beyond this, the cache is cleared
 
 
 class HostTable:
-    """`before`: the table of the same cluster that this one replaces."""
+    """Caches values by host. `before`: the table that this one replaces, whose cache it takes over."""
 
     def __init__(self, nodes: dict[str, objects.Node], before: HostTable | None = None) -> None:
         self.by_id = nodes
@@ -38,7 +38,7 @@ class HostTable:
         return cls({node.meta.id: node for node in nodes})
 
     def values(self, key: Hashable, of: Callable[[objects.Node], V]) -> list[V]:
-        """By row. `of` is asked once for a `key` and a node, so the key must name all else that it depends on."""
+        """Returns `of` for each row, cached by `key` and node; the key must cover all else that `of` depends on."""
         if key not in self._values and len(self._values) >= KEPT_MAX:
             self._values.clear()
         known = self._values.setdefault(key, {})
@@ -47,7 +47,7 @@ class HostTable:
         return list(map(known.__getitem__, self._ids))
 
     def once(self, key: Hashable, make: Callable[[], V]) -> V:
-        """What `make` gave for this key and this table. Never alter it."""
+        """Returns the result of `make`, cached by key for this table. Do not modify it."""
         if key not in self._made:
             if len(self._made) >= KEPT_MAX:
                 self._made.clear()

@@ -1,7 +1,7 @@
-"""The cluster's hosts as columns of numbers: one row a host, in the order of their names. Pure.
+"""Represents the cluster's hosts as arrays, with one row per host, sorted by name. Pure.
 
-A question about all hosts is then a few operations on arrays, and a placement changes one row. NumPy is loaded with
-this file, so it is imported where a plan is made: hosts that do not lead never pay for it.
+A query over all hosts is then a few array operations, and a placement changes one row. This module loads NumPy, so
+import it only where plans are made: hosts that do not lead never pay for it.
 """
 
 from __future__ import annotations
@@ -25,15 +25,16 @@ Flags = NDArray[np.bool_]
 Parts = NDArray[np.float64]
 V = TypeVar("V", bound=Hashable)
 
-LOAD_PARTS = 1_000_000  # a load is told from another by so many parts of a host
+LOAD_PARTS = 1_000_000  # loads are measured in millionths of a host
 
 
 class Hosts:
-    """What each host has and how much of it is taken. Counts every task that has not ended, reservations exactly.
+    """Tracks each host's capacity and its use. Counts every task that has not ended, with exact reservations.
 
-    All columns have one entry a host: `cpu_millis` and `cpu_free_millis` in thousandths of a core, `memory_bytes` and
-    `memory_free_bytes`, `addresses_free` for tasks, ended ones that are not gone included, `task_count`. Free amounts
-    are below zero where a host has become smaller than what runs on it."""
+    All arrays have one entry per host: `cpu_millis` and `cpu_free_millis` in thousandths of a core, `memory_bytes`,
+    `memory_free_bytes`, `addresses_free` (ended tasks hold theirs until they are gone) and `task_count`. Free
+    amounts are negative if a host has become smaller than what runs on it.
+    """
 
     def __init__(self, table: HostTable) -> None:
         self._table = table
@@ -54,14 +55,14 @@ class Hosts:
         return np.zeros(self.count, dtype=np.int64)
 
     def take(self, rows: int | slice, cpu_millis: Any, memory_bytes: Any, addresses: Any, tasks: Any) -> None:
-        """Counts so much more as taken on one row; or on several, from arrays."""
+        """Counts these amounts as taken on one row, or on several if given arrays."""
         self.cpu_free_millis[rows] -= cpu_millis
         self.memory_free_bytes[rows] -= memory_bytes
         self.addresses_free[rows] -= addresses
         self.task_count[rows] += tasks
 
     def add(self, host: int, cpu_millis: int, memory_bytes: int, ports: Iterable[HostPort]) -> None:
-        """A task on that row."""
+        """Counts a task on that row."""
         self.take(host, cpu_millis, memory_bytes, 1, 1)
         self.add_ports(host, ports)
 
@@ -70,7 +71,7 @@ class Hosts:
             self._ports.setdefault(port[:2], {}).setdefault(port, Counter())[host] += 1
 
     def remove(self, host: int, cpu_millis: int, memory_bytes: int, ports: Iterable[HostPort]) -> None:
-        """The reverse of `add`."""
+        """Reverses `add`."""
         self.take(host, -cpu_millis, -memory_bytes, -1, -1)
         for port in ports:
             rows = self._ports[port[:2]][port]
@@ -79,43 +80,42 @@ class Hosts:
                 del rows[host]
 
     def has_port(self, host: int, port: HostPort) -> bool:
-        """Whether a task on that row publishes it, or one that clashes."""
+        """Returns whether a task on that row publishes this port or one that clashes with it."""
         return self.count_port(host, port) > 0
 
     def count_port(self, host: int, port: HostPort) -> int:
-        """Ports of tasks on that row that are it, or clash with it."""
+        """Returns how many ports published on that row equal or clash with this one."""
         return sum(rows[host] for rows in self._clashing(port))
 
     def hosts_with(self, port: HostPort) -> list[int]:
-        """Rows where it is taken."""
+        """Returns the rows where the port is taken."""
         return list(chain.from_iterable(self._clashing(port)))
 
     def load(self, hosts: Numbers, cpu_millis: int, memory_bytes: int) -> Numbers:
-        """Of those rows, with another task that reserves so much: the reserved part of the scarcer of CPU and memory,
-        in millionths."""
+        """Returns the reserved share of CPU or memory, whichever is larger, with this task added, in millionths."""
         cpu, memory = self._reserved(hosts, cpu_millis, memory_bytes)
         load: Numbers = np.rint(np.maximum(cpu, memory) * LOAD_PARTS).astype(np.int64)
         return load
 
     def fullness(self, hosts: Numbers) -> Numbers:
-        """Of those rows: the reserved parts of CPU and memory together, in millionths."""
+        """Returns, for these rows, the sum of the reserved shares of CPU and memory, in millionths."""
         cpu, memory = self._reserved(hosts, 0, 0)
         return np.rint((cpu + memory) * LOAD_PARTS).astype(np.int64)
 
     def load_at(self, host: int, cpu_millis: int, memory_bytes: int) -> int:
-        """As `load`, of one row."""
+        """Returns `load` for one row."""
         return round(max(self._reserved_at(host, cpu_millis, memory_bytes)) * LOAD_PARTS)
 
     def fullness_at(self, host: int) -> int:
-        """As `fullness`, of one row."""
+        """Returns `fullness` for one row."""
         return round(sum(self._reserved_at(host, 0, 0)) * LOAD_PARTS)
 
     def amounts(self, key: str, of: Callable[[objects.Node], int]) -> Numbers:
-        """A number of each host; see `HostTable.values`. Never alter it."""
+        """Returns a cached array with one number per host; see `HostTable.values`. Do not modify it."""
         return self._table.once(key, lambda: self._numbers(self._table.values(key, of)))
 
     def column(self, key: Hashable, of: Callable[[objects.Node], V]) -> tuple[Numbers, Sequence[V]]:
-        """A property of hosts as small numbers, and what each number stands for; see `HostTable.values`."""
+        """Returns a host property encoded as small integers, and the value of each code; see `HostTable.values`."""
 
         def make() -> tuple[Numbers, Sequence[V]]:
             numbers: dict[V, int] = {}
@@ -125,7 +125,7 @@ class Hosts:
         return self._table.once(key, make)
 
     def accepting(self, constraint: Constraint) -> Flags:
-        """By host: whether the constraint allows it. Never alter it."""
+        """Returns, by host, whether it meets the constraint. Do not modify the result."""
 
         def make() -> Flags:
             column, values = self.column(constraint.key, lambda node: values_of(constraint.key, node))
@@ -134,7 +134,7 @@ class Hosts:
         return self._table.once(constraint, make)
 
     def without(self, image: objects.Image) -> Numbers | None:
-        """By host: 1 where it lacks the image; None where no host is known to have it, or all are. Never alter it."""
+        """Returns, by host, 1 if it lacks the image; None if all or none are known to have it. Do not modify it."""
 
         def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
             absent = np.ones(self.count, dtype=np.int64)
@@ -144,12 +144,12 @@ class Hosts:
         return self._table.once(("image", id(image)), make)[1] if image.node_ids else None
 
     def groups(self, keys: tuple[str, ...]) -> tuple[Numbers, int]:
-        """Hosts with the same values of all `keys` (of constraints) have the same number; and how many there are."""
+        """Returns each host's group number and the number of groups. A group has equal values for all `keys`."""
         column, values = self.column(keys, lambda node: tuple(values_of(key, node) for key in keys))
         return column, len(values)
 
     def rows_like(self, keys: tuple[str, ...], host: int) -> Numbers:
-        """All hosts of that host's group, itself included."""
+        """Returns all hosts in that host's group, including itself."""
         column, count = self.groups(keys)
 
         def make() -> list[Numbers]:
@@ -159,7 +159,7 @@ class Hosts:
         return rows
 
     def names(self, flags: Flags, count_max: int) -> list[str]:
-        """Of the first of the hosts that are flagged."""
+        """Returns the names of the first `count_max` flagged hosts."""
         return [self.nodes[host].meta.name for host in np.flatnonzero(flags)[:count_max]]
 
     def _reserved(self, hosts: Numbers, cpu_millis: int, memory_bytes: int) -> tuple[Parts, Parts]:
@@ -187,7 +187,7 @@ def table_of(rows: Sequence[Sequence[int]], width: int) -> Numbers:
 
 
 class ServiceTasks:
-    """Where the wanted tasks of one service are, and where it failed lately."""
+    """Tracks where the wanted tasks of one service are, and where its tasks failed recently."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
@@ -209,7 +209,7 @@ class ServiceTasks:
             counts[self._hosts.groups(keys)[0][host]] += 1
 
     def add_all(self, places: Sequence[tuple[int, int]]) -> None:
-        """As `add` for each slot and host, and far quicker."""
+        """Does `add` for each (slot, host), much faster."""
         if not places:
             return
         hosts, of_new_slots = [host for _, host in places], []
@@ -225,7 +225,7 @@ class ServiceTasks:
             np.add.at(counts, self._hosts.groups(keys)[0][hosts], 1)
 
     def move(self, slot: int, source: int, target: int) -> None:
-        """A task of that slot is on another host from now on."""
+        """Counts a task of that slot on `target` instead of `source`."""
         rows = self._hosts_of_slot[slot]
         rows.remove(source)
         self.slots_by_host[source] -= source not in rows
@@ -239,7 +239,7 @@ class ServiceTasks:
             counts[self._hosts.groups(keys)[0][target]] += 1
 
     def remove_last(self, slot: int) -> None:
-        """Takes back the last `add`, which was of that slot."""
+        """Undoes the last `add`, which must have been for that slot."""
         host = self.log.pop()
         self.by_host[host] -= 1
         rows = self._hosts_of_slot[slot]
@@ -257,7 +257,7 @@ class ServiceTasks:
         self.failures[host] += 1
 
     def by_group(self, keys: tuple[str, ...]) -> Numbers:
-        """Tasks by group of hosts."""
+        """Returns the task count of each host group."""
         known = self._by_group.get(keys)
         if known is None:
             groups, count = self._hosts.groups(keys)
@@ -266,11 +266,11 @@ class ServiceTasks:
         return known
 
     def has_slot(self, slot: int) -> bool:
-        """Whether one of its tasks is that slot's."""
+        """Returns whether a task of that slot is counted."""
         return slot in self._hosts_of_slot
 
     def other_slots_by_host(self, slot: int) -> Numbers:
-        """Slots besides this one that have a task there."""
+        """Returns, by host, the number of other slots that have a task there."""
         rows = self._hosts_of_slot.get(slot)
         if not rows:
             return self.slots_by_host
@@ -279,7 +279,7 @@ class ServiceTasks:
         return counts
 
     def others_by_group(self, slot: int, keys: tuple[str, ...]) -> Numbers:
-        """Tasks by group of hosts, without those of this slot."""
+        """Returns the task count of each host group, without the tasks of this slot."""
         counts = self.by_group(keys)
         rows = self._hosts_of_slot.get(slot)
         if not rows:

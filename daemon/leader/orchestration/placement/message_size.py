@@ -1,6 +1,6 @@
-"""Keeps the tasks of one host within the size of a message, in which each has its whole spec. Pure.
+"""Keeps the tasks of one host within the size of one message, which carries each task's whole spec. Pure.
 
-A host whose state exceeds a message would hear of no change to any of its tasks.
+A host whose state exceeded that size would receive no change to any of its tasks.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _FULL = Refusal(
 
 
 def hosts_without_room(draft: Draft, task: objects.Task, node_ids: Container[str]) -> Barred:
-    """Returns the hosts that cannot be told of this task. Costs nothing for a task of ordinary size."""
+    """Returns the hosts whose message has no room for this task. Costs nothing for a task of ordinary size."""
     if not task.revision_id or (size_bytes := size_with_spec(task)) < LARGE_TASK_BYTES:
         return ()
     stored = {each.meta.id: each for each in draft.store.table(objects.Task).where(_is_large_on_host)}

@@ -1,4 +1,4 @@
-"""Pending tasks in the order of their turn, at the cost of those that a plan gets to. Pure."""
+"""Orders pending tasks for scheduling, lazily: a pass pays only for the tasks that it reaches. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raft.view import whole
 
 
 class Waiting(NamedTuple):
-    """A pending task, with what a plan asks of thousands of them."""
+    """Holds a pending task with the fields that a pass reads for thousands of them."""
 
     age: tuple[int, str]  # sorts them, and differs between any two
     task: Task
@@ -33,7 +33,7 @@ class Waiting(NamedTuple):
 
 
 class Lines:
-    """For `Table.derived`, of tasks: the pending ones of each service, oldest first."""
+    """Indexes, via `Table.derived`, the pending tasks of each service, oldest first."""
 
     def __init__(self) -> None:
         self.by_service: dict[str, SortedRows[Waiting]] = {}
@@ -48,7 +48,7 @@ class Lines:
 
 
 class Queue:
-    """Of one plan, as it has the tasks when this is made. `samples`: a task of each service that has pending ones."""
+    """Queues the tasks that are pending in the draft at construction. `samples`: one of them for each service."""
 
     def __init__(self, draft: Draft, precedences: Precedences, is_known: Callable[[str], object]) -> None:
         self._draft, self._precedences = draft, precedences
@@ -64,11 +64,11 @@ class Queue:
         self._settled: dict[str, Callable[[Waiting], bool]] = {}
 
     def pass_over(self, service_id: str, settled: Callable[[Waiting], bool]) -> None:
-        """Leaves out those of its further tasks for which a try would change nothing."""
+        """Skips the service's remaining tasks for which `settled` says that an attempt would change nothing."""
         self._settled[service_id] = settled
 
     def units(self) -> Iterator[Unit]:
-        """The highest priority first; then tenants take turns, each with its oldest."""
+        """Yields the units, highest priority first. Within a priority, tenants take turns, each with its oldest."""
         levels: dict[int, dict[str, list[Task]]] = {}
         for task in self.samples:
             levels.setdefault(self._precedences.priority(task), {}).setdefault(task.meta.tenant, []).append(task)
@@ -80,7 +80,7 @@ class Queue:
                 yield from (self._precedences.unit([each.task for each in first]) for first, _ in turn)
 
     def _of_tenant(self, samples: list[Task]) -> Iterator[list[Waiting]]:
-        """Units; a group has the place of its oldest task."""
+        """Yields one tenant's units, oldest first; a group is as old as its oldest task."""
         alone: list[Iterator[list[Waiting]]] = []
         groups: dict[tuple[str, str], list[Waiting]] = {}
         for task in samples:

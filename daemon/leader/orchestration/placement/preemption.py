@@ -1,11 +1,11 @@
-"""Room for a task that fits nowhere: the host where least is lost, and what is stopped there. Pure.
+"""Makes room for a task that fits nowhere: picks the host where least is lost, and the tasks to stop there. Pure.
 
-Only CPU, memory, addresses, ports and devices can be made free, and only by tasks of a lower priority; whatever else is
-against a host stays so. Tasks that end anyway are waited for first. Otherwise the least harm is, in this order: the
-lowest priority, then tasks that leave their service others that are ready, that can move and are of no group, then the
-fewest, then those that serve nobody. No task is stopped without which it would fit too, and none against its service's
-disruption budget. What was chosen is promised to the task for the rest of the plan, so that nothing of lower priority
-comes in between; while the tasks end, every plan finds the same host again, as nothing need be stopped there any more.
+Only CPU, memory, addresses, ports and devices can be freed, and only from tasks of lower priority; other refusals
+stand. Waiting for tasks that are ending anyway comes first. Otherwise the least harm is, in this order: the lowest
+priority; victims that can move, are in no group and leave their service other ready tasks; the fewest victims;
+victims that are not serving. No task is stopped needlessly, or against its service's disruption budget. The room is
+reserved for the rest of the pass, so that no task of lower priority takes it. While the victims end, every pass
+finds the same host again, since nothing more needs to be stopped there.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
 
-HOSTS_EXAMINED_MAX = 50  # task by task; those where least is missing
+HOSTS_EXAMINED_MAX = 50  # that are examined task by task: those with the smallest shortfall
 ENDING = -(1 << 40)  # below every priority
 
 
 @dataclass(frozen=True)
 class Spare:
-    """How many ready tasks a service may lose; `bound`: more must not be stopped, rather than had better not."""
+    """Says how many ready tasks a service may lose. `bound`: this is a hard limit rather than a preference."""
 
     count: int
     bound: bool
@@ -40,8 +40,8 @@ class Spare:
 
 @dataclass(frozen=True)
 class Room:
-    """What is being made for `task` on a host: `victims` are to be stopped, `ending` end already (without victims: all
-    that end there)."""
+    """Describes the room being made for `task` on a host. `victims` must be stopped; `ending` are already ending for
+    it (without victims: all that are ending there)."""
 
     task: objects.Task
     node: objects.Node
@@ -66,21 +66,20 @@ class Amount(NamedTuple):
 
 @dataclass(frozen=True)
 class Held:
-    """A task on a host, with what of it is asked again and again. `dear`: it cannot run elsewhere, or others are of no
-    use without it."""
+    """Caches a placed task's properties. `dear`: it cannot run elsewhere, or others are useless without it."""
 
     task: objects.Task
     priority: int
-    amount: Amount  # that its host has more when nothing of it is left
-    ends: bool  # by itself
+    amount: Amount  # freed on its host once it is gone
+    ends: bool  # it is ending anyway
     serving: bool
     dear: bool
     age: tuple[int, str]
 
 
 class Preemption:
-    """Of one plan. `tasks`: as the scheduler has counted them, at least all that end or could be stopped; they are
-    read when room is first needed. `spare`: of a service by id."""
+    """Chooses the victims of one pass. `tasks`: as the scheduler counted them, at least all that are ending or could
+    be stopped; they are read when room is first needed. `spare` looks up a service by id."""
 
     def __init__(
         self,
@@ -100,11 +99,11 @@ class Preemption:
 
     @property
     def victim_count(self) -> int:
-        """How many were chosen so far: what `undo` can go back to."""
+        """Returns the number of victims chosen so far, as a mark for `undo`."""
         return len(self._victims)
 
     def undo(self, victim_count: int) -> None:
-        """Spares all but the first so many; what was promised is the scheduler's to take back."""
+        """Spares all but the first `victim_count` victims. The scheduler must undo the reservations itself."""
         while len(self._victims) > victim_count:
             victim = self._victims.pop()
             self._victim_ids.remove(victim.meta.id)
@@ -112,7 +111,7 @@ class Preemption:
             self._take_spare(victim, -1)
 
     def make_room(self, candidate: Candidate) -> Room | None:
-        """For a task that fits nowhere now; promises it the host. None: its priority does not help it."""
+        """Reserves a host for a task that fits nowhere now. Returns None if preemption cannot help it."""
         precedence = self._precedences.of(candidate.task)
         if precedence.never_preempts or precedence.priority <= self._precedences.lowest:
             return None
@@ -146,8 +145,8 @@ class Preemption:
         return best[1:] if best is not None else None
 
     def _rows(self, task: objects.Task, fits: Flags, level: int) -> Numbers:
-        """Where it fits when all tasks up to that priority are gone, ports and devices aside; where least is missing
-        first."""
+        """Returns the hosts where the task fits once all tasks up to that priority are gone, ignoring ports and
+        devices. If there are too many, returns those with the smallest shortfall."""
         hosts, asked = self._scheduler.hosts, spec_of(task).resources
         cpu, memory, addresses = self._there_now().freed(level)
         cpu_short = asked.cpu_reserved_millis - hosts.cpu_free_millis
@@ -167,7 +166,7 @@ class Preemption:
         return rows[np.argsort(parts, kind="stable")[:HOSTS_EXAMINED_MAX]]
 
     def _pick(self, task: objects.Task, row: int, level: int) -> list[Held] | None:
-        """What to stop on that host so that the task fits; None: that does not make it fit."""
+        """Returns the tasks to stop on that host so that the task fits, or None if that cannot make it fit."""
         hosts, asked = self._scheduler.hosts, spec_of(task).resources
         short = Amount(
             asked.cpu_reserved_millis - hosts.cpu_free_millis.item(row) if asked.cpu_reserved_millis else 0,
@@ -200,8 +199,8 @@ class Preemption:
         return held.ends or held.task.meta.id in self._victim_ids
 
     def _open_to(self, task: objects.Task, row: int, level: int) -> list[Held]:
-        """Those that may be stopped for the task at that level, what had better stay first; of services with a budget
-        only as many as that allows, and none that the task must be near to."""
+        """Returns the possible victims up to that priority, most worth keeping first. Leaves out those beyond a
+        disruption budget and those that the task has a required affinity to."""
         near = {each.service for each in spec_of(task).placement.affinities if each.required and not each.anti}
         found = [
             each
@@ -226,7 +225,7 @@ class Preemption:
         return [each for each in found if each.task.meta.id not in kept] if kept else found
 
     def _holders(self, task: objects.Task, row: int, ending: Sequence[Held], others: Sequence[Held]) -> set[str] | None:
-        """Ids of those of `others` whose ports the task needs; None: another holds one of them."""
+        """Returns the ids of those of `others` whose ports the task needs, or None if some other task holds one."""
         needed: set[str] = set()
         for port in self._scheduler.ports_of(task):
             held = sum(self._clashes(each.task, port) for each in ending if not ended(each.task))
@@ -257,7 +256,7 @@ class Preemption:
         )
 
     def _kept_key(self, held: Held) -> tuple[object, ...]:
-        """Sorts what had better stay to the front."""
+        """Returns a key that sorts the tasks most worth keeping first."""
         last = held.serving and self._spare(held.task.service_id).count <= 0
         cpu_millis, memory_bytes, _ = held.amount
         return (-held.priority, not held.dear, not last, not held.serving, memory_bytes, cpu_millis, held.age)
@@ -290,7 +289,7 @@ class Preemption:
 
 
 class _Devices:
-    """While it is entered, those tasks on a row hold no devices, but for those that `enough_with` gave them back to."""
+    """Releases the devices of these tasks for the length of a `with` block; `enough_with` may return some earlier."""
 
     def __init__(self, scheduler: Scheduler, row: int, task: objects.Task, tasks: Sequence[Held]) -> None:
         self._stock = scheduler.hosts.devices
@@ -312,11 +311,11 @@ class _Devices:
                 self._stock.hold(self._row, task, self._held.pop(task.meta.id))
 
     def enough(self) -> bool:
-        """Whether the task would get all that it asks for."""
+        """Returns whether the task would get all the devices that it requests."""
         return not self._asked or self._stock.allot(self._row, self._asked) is not None
 
     def enough_with(self, task: objects.Task) -> bool:
-        """Whether it would still if that one keeps what it holds; then that has it again."""
+        """Returns whether the devices still suffice if `task` keeps its own, and if so gives them back to it."""
         if task.meta.id not in self._held:
             return True
         self._stock.hold(self._row, task, self._held[task.meta.id])
@@ -328,7 +327,7 @@ class _Devices:
 
 
 class _There:
-    """Tasks that hold something of their hosts, as columns: one row a task."""
+    """Stores the tasks that hold resources on hosts as arrays, with one row per task."""
 
     def __init__(self, scheduler: Scheduler, tasks: Iterable[objects.Task], precedences: Precedences) -> None:
         hosts = scheduler.hosts
@@ -359,11 +358,11 @@ class _There:
         self._priority[self._rows[task.meta.id]] = priority
 
     def levels_below(self, priority: int) -> list[int]:
-        """Those that tasks have, the lowest first."""
+        """Returns the distinct task priorities below this one, lowest first."""
         return [level for level in np.unique(self._priority).tolist() if ENDING < level < priority]
 
     def freed(self, level: int) -> tuple[Numbers, Numbers, Numbers]:
-        """By host: CPU, memory and addresses of its tasks up to that priority."""
+        """Returns, by host, the CPU, memory and addresses held by tasks up to that priority."""
         chosen = self._priority <= level
         rows = self._host[chosen]
 

@@ -1,6 +1,6 @@
-"""Whose turn it is: services by priority, and pending tasks in the units that are placed as a whole. Pure.
+"""Determines the priority of services, and groups pending tasks into units that are placed as a whole. Pure.
 
-What counts is what the service says now, not when a task of it was made: another priority needs no new tasks.
+The service's current priority counts, not the one at a task's creation, so changing it needs no new tasks.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ NONE = objects.Precedence()
 
 @dataclass(frozen=True)
 class Unit:
-    """Pending tasks that are placed together or not at all: one, or those of a group, which have one priority."""
+    """Holds pending tasks that are placed together or not at all: a single task, or a group with one priority."""
 
     tasks: Sequence[objects.Task]
     precedence: objects.Precedence
 
 
 class Precedences:
-    """Of all services, as `find` gives them by id. `services`: at least one of each tenant and priority; they are read
-    when `lowest` is first needed."""
+    """Looks up the precedence of services, which `find` returns by id. `services`: at least one for each tenant and
+    priority; they are read when `lowest` is first needed."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Precedences:
         return known
 
     def of_service(self, service: objects.Service) -> objects.Precedence:
-        """A ceiling that was lowered holds at once."""
+        """Returns the service's precedence, capped at its tenant's ceiling; a lowered ceiling applies at once."""
         asked = service.spec.precedence
         ceiling = self._ceilings.get(service.meta.tenant, asked.priority)
         if asked.priority <= ceiling:
@@ -59,14 +59,14 @@ class Precedences:
 
     @property
     def lowest(self) -> int:
-        """Nothing has a lower priority than this."""
+        """Returns the lowest priority of any service."""
         if self._lowest is None:
             self._lowest = min((self.of_service(service).priority for service in self._services), default=0)
         return self._lowest
 
     def unit(self, tasks: list[objects.Task]) -> Unit:
         if len(tasks) > 1:
-            tasks.sort(key=_size_key)  # what needs most has the choice
+            tasks.sort(key=_size_key)  # the largest task is placed first
         return Unit(tasks, self.of(tasks[0]))
 
 

@@ -1,7 +1,7 @@
-"""All pending tasks in their turn: placed, or with room being made for them, or with the reason why neither. Pure.
+"""Goes through the pending tasks in order: places each, makes room for it, or records why it must wait. Pure.
 
-Units (priority.py) are tried one after the other, each as a whole: a group holds nothing while one of its tasks fits
-nowhere, so two groups never wait for each other. Its tasks that wait for their next try do not hold up the others.
+Units (priority.py) are tried one at a time, each as a whole: a group holds nothing while one of its tasks fits
+nowhere, so two groups never wait for each other. A group's tasks that are in back-off do not hold up the others.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from spec.words import names_text
 
 STARTING_A_HOST_MAX = 50  # however many hosts are lost at once, those that are left are not overrun
 STARTING_SHARE_MIN = 0.1  # of that, which a tenant gets however many tasks the others are starting
-STARTING_MS_MAX = 60_000  # what takes longer holds up nobody else
+STARTING_MS_MAX = 60_000  # a task that takes longer no longer counts as starting
 TURN_MS = 1_000
 VICTIMS_PER_PASS_MAX = 64  # beyond, no further unit preempts in this plan
-UNITS_AHEAD_MAX = 200  # that are counted to answer a question
+UNITS_AHEAD_MAX = 200  # that `why` simulates ahead of the task that it explains
 PASS_WEIGHT_MAX = 400  # the unit is a new reason for a task, some 30 µs
 TASK_WEIGHT = 4  # of one that is placed
 HOSTS_PER_WEIGHT = 200  # all hosts are ranked once for each service
@@ -47,8 +47,9 @@ _NOT_YET = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already startin
 
 
 def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
-    """Assigns what can be assigned; what cannot carries the reason in `status.message`. Returns whether it has left
-    some to the next pass. Tries that change nothing do not count, or they could keep the others waiting for ever."""
+    """Assigns the tasks that fit and gives the others a reason in `status.message`. Returns whether it left some to
+    the next pass. Attempts that change nothing do not count toward the pass's limit, or they could starve other
+    tasks."""
     if draft.full:
         return False
     turns = Turns(draft, nodes)
@@ -89,7 +90,7 @@ def _place_unit(draft: Draft, turns: Turns, starts: _Starts, unit: Unit) -> int:
 
 
 class _Starts:
-    """How many tasks of each tenant are starting. The stored ones are counted only where the limit is in reach."""
+    """Limits how many tasks are starting, by tenant. Stored tasks are counted only when the limit is near."""
 
     def __init__(self, draft: Draft, turns: Turns) -> None:
         self._draft = draft
@@ -111,17 +112,16 @@ class _Starts:
 
 @dataclass
 class Attempt:
-    """What became of a unit: it is placed where there are neither `rooms` nor `reasons` (by task id); otherwise nothing
-    of it is."""
+    """Holds the outcome for a unit: all placed if it has neither `rooms` nor `reasons` (by task id), else none."""
 
     placed: list[tuple[Candidate, objects.Node, objects.Lease, str]] = field(default_factory=list)
     rooms: list[Room] = field(default_factory=list)
     reasons: dict[str, str] = field(default_factory=dict)
-    hindrances: Obstacles = ()  # what of the reasons planners act on
+    hindrances: Obstacles = ()  # the reasons that planners act on
     devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
 
     def into(self, draft: Draft, precedences: Precedences) -> bool:
-        """Makes it part of the plan; whether that changes anything."""
+        """Writes the outcome to the draft. Returns whether that changed anything."""
         changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
         for room in self.rooms:
             for victim in room.victims:
@@ -140,7 +140,7 @@ class Attempt:
 
 
 class Turns:
-    """The units of one plan, and what they have taken so far."""
+    """Schedules the units of one pass, and tracks what they have taken so far."""
 
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         self._draft = draft
@@ -153,13 +153,13 @@ class Turns:
         self._quotas = self.census.quotas(self.queue.samples if self.first is not None else ())
         self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
-        # By version of a service: when a task was refused, and why. So are its others, until something is placed.
+        # By service version: the `mark` at which a task was refused, and why. Valid for all until the next placement.
         self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
         self._ahead = 0  # units that `take_ahead` has counted
-        self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
+        self._nowhere: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
 
     def in_turn(self) -> Iterator[Unit]:
-        """Once, and in place of `units`."""
+        """Yields the units in order. Call it only once, and instead of `units`."""
         return chain([self.first] if self.first is not None else [], self._units)
 
     @cached_property
@@ -180,7 +180,7 @@ class Turns:
             yield table.grouped(_priority, key)[0]
 
     def _in_the_way(self) -> Iterator[objects.Task]:
-        """Tasks that end anyway, and those of a lower priority than the first unit's."""
+        """Yields the tasks that are ending anyway, and those of lower priority than the first unit."""
         assert self.first is not None
         table, highest = self._draft.store.table(objects.Service), self.first.precedence.priority
         lower: dict[str, None] = {}
@@ -188,12 +188,12 @@ class Turns:
             services = table.grouped(_priority, key)
             if self.precedences.of_service(services[0]).priority < highest:
                 lower.update(dict.fromkeys(each.meta.id for each in services))
-        lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # it may have gone back to another priority
+        lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # a rollback may change its priority
         yield from self.census.of_services(lower)
         yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
 
     def attempt(self, unit: Unit) -> Attempt:
-        """Counts what it places or promises; nothing where it does not fit as a whole."""
+        """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
         before, first = self.mark(), unit.tasks[0]
         key = (first.service_id, first.generation, first.image_digest, first.zone)
         plain = not unit.precedence.group and begins_afresh(self._draft, first)
@@ -224,7 +224,7 @@ class Turns:
         return found
 
     def pass_over_refused(self, task: objects.Task) -> None:
-        """If the task's version has just been refused, those of its further tasks that say so already are not tried."""
+        """If the task's version was just refused, skips its remaining tasks that already show that reason."""
         service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
         known = self._refused.get((service_id, *version))
         if known is None or known[0] != self.mark() or self._passed_over.get(service_id) == (version, known[1:]):
@@ -237,7 +237,7 @@ class Turns:
         )
 
     def take_ahead(self, priority: int) -> None:
-        """Counts what the units of a higher priority take, as far as there are not too many of them."""
+        """Reserves resources for the units of higher priority, up to UNITS_AHEAD_MAX of them."""
         while self._ahead < min(len(self.units), UNITS_AHEAD_MAX):
             unit = self.units[self._ahead]
             if unit.precedence.priority <= priority:
@@ -246,11 +246,11 @@ class Turns:
             self._ahead += 1
 
     def unit_of(self, task: objects.Task) -> Unit | None:
-        """None where it is not its turn."""
+        """Returns the task's unit, or None if the task is not due."""
         return next((unit for unit in self.units if any(each.meta.id == task.meta.id for each in unit.tasks)), None)
 
     def look(self, unit: Unit) -> Attempt:
-        """What `attempt` would find; counts nothing."""
+        """Returns what `attempt` would, but reserves nothing."""
         before = self.mark()
         found = self.attempt(unit)
         self.undo(before)
@@ -266,7 +266,7 @@ class Turns:
         self._quotas.undo(taken_count)
 
     def _step(self, task: objects.Task, found: Attempt, alone: bool, may_preempt: bool) -> str:
-        """One task of a unit; empty where it is placed or promised a host, else why not."""
+        """Places one task of a unit or makes room for it. Returns why it could not; empty on success."""
         service = self._service(task.service_id)
         if service is None:
             return "its service is removed"
@@ -308,7 +308,7 @@ class Turns:
         return self.scheduler.place(candidate)
 
     def _lease(self, found: Attempt) -> tuple[objects.Task, str]:
-        """Addresses, devices and room in pools for all of them, before anything is assigned."""
+        """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(found.placed):
             if new := unplaced(candidate.volumes):
@@ -378,7 +378,7 @@ def _size_bytes(unit: Unit) -> int:
 
 
 def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
-    """For each of a unit's tasks, where one is why none is placed."""
+    """Returns the pending reason of each of the unit's tasks, given the task that kept it from being placed."""
     if not unit.precedence.group:
         return {failed.meta.id: reason}
     whole = f"its group {unit.precedence.group} is placed as a whole"
@@ -388,7 +388,7 @@ def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
 
 
 def ends_for(room: Room) -> list[str]:
-    """Names of the tasks whose end makes that room."""
+    """Returns the names of the tasks whose end makes that room."""
     for_it = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
     return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(for_it or room.ending)])
 
@@ -400,7 +400,7 @@ def _waits(room: Room) -> str:
 
 
 def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
-    """The same, bound to where earlier tasks of its unit will have a volume that it uses too."""
+    """Returns the candidate with its volumes bound to the hosts where earlier tasks of its unit will create them."""
     where = {
         volume.meta.id: node.meta.id
         for other, node, _, _ in (found.placed if candidate.volumes else ())
@@ -418,7 +418,7 @@ def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
 
 
 def _shape(candidate: Candidate) -> tuple[object, ...]:
-    """Tasks with the same one fit the same hosts."""
+    """Returns a key that is equal for tasks that fit the same hosts."""
     task = candidate.task
     tied = tuple(volume.meta.id for volume in candidate.volumes)
     slot = task.slot if spec_of(task).HasField("placement") else 0

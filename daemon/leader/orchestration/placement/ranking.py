@@ -1,10 +1,10 @@
-"""The ranking of all hosts for tasks of one shape: worked out once, then kept up with what is placed. Pure.
+"""Ranks all hosts for tasks of one shape: computed once, then updated as tasks are placed. Pure.
 
-A shape is a version of a service with what its tasks reserve. Two columns rank a host, the lower the better: `_policy`
-(what the service asks for) and, among equals, `_room` (how much is left). Both are numbers of fields, the most
-significant first, so that one comparison of numbers compares all levels of the ranking in their order. What others
-place changes the room on single hosts; what the service places itself changes its counts there and in the groups of
-that host. Within a plan room only shrinks, so a host that does not fit once never fits again.
+A shape is a version of a service with its tasks' reservations. Two arrays rank the hosts, lower being better:
+`_policy` (the service's placement preferences) and, for ties, `_room` (free resources). Both pack bit fields into
+integers, most significant first, so one comparison covers all levels of the ranking in order. Placing other
+services' tasks changes the room on single hosts; placing the service's own also changes its counts on that host and
+in the host's groups. Within a pass room only shrinks, so a host that stops fitting never fits again.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ ZONE_KEYS = (constraints.LABEL_PREFIX + ZONE_LABEL,)
 IMAGE_LEAD_TASKS_MAX = 3  # over the emptiest host, or the first hosts of a common image would get all tasks
 COARSE_PARTS = LOAD_PARTS // 10
 
-# Bits of the fields of `_policy`. Counts are above the smallest and leave HEADROOM for what is placed before they are
-# worked out anew; greater differences count as the greatest.
+# Bit widths of the fields of `_policy`. Counts are relative to the smallest and leave HEADROOM for placements until the
+# next rebuild; larger differences are clipped.
 FAILURE_BITS, LIKED_BITS, GROUP_BITS, HOST_BITS, ZONE_BITS = 2, 11, 12, 11, 13
 LIKED_ZERO = 1 << (LIKED_BITS - 1)
 HEADROOM = 512
 UNFIT = 1 << 62
-UNFIT_MIN = 1 << 61  # what is added to or taken from the number of a host that does not fit leaves it above this
-# Of `_room`.
+UNFIT_MIN = 1 << 61  # the score of an unfit host stays above this through all incremental updates
+# Largest values of the fields of `_room`.
 FULLNESS_MAX, LOAD_MAX, COARSE_MAX, TASKS_MAX = (1 << 22) - 1, (1 << 22) - 1, 31, (1 << 12) - 1
 
-REFRESHED_MAX = 32  # hosts; beyond, working out all of them is quicker
+REFRESHED_MAX = 32  # changed hosts; beyond this, a full rebuild is faster
 
 
 class Board:
-    """`log` has every host that got a task in this plan, in order; the board has seen its beginning."""
+    """Ranks the hosts for one shape. `log` lists the host of each placement in this pass; `best` catches up with it."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Board:
         self._build()
 
     def best(self) -> int | None:
-        """The host that is first in the ranking; None where none fits."""
+        """Returns the row of the best host, or None if none fits."""
         self._catch_up()
         if not self._policy.size:
             return None
@@ -126,7 +126,7 @@ class Board:
         return found
 
     def _room_at(self, host: int) -> int:
-        """The same of one host: arrays of one number cost several times as much as numbers."""
+        """Returns `_room_of` for one host; scalars are several times faster than one-element arrays."""
         hosts = self._hosts
         load = min(hosts.load_at(host, self._cpu_millis, self._memory_bytes), LOAD_MAX)
         absent = bool(self._absent[host] or hosts.task_count[host] >= self._crowded_tasks)
@@ -184,7 +184,7 @@ class Board:
 
 
 def spread_keys(spec: objects.ServiceSpec) -> list[tuple[tuple[str, ...] | None, int]]:
-    """What the service's tasks are counted by, the most important first, and the bits of each count; None: the host."""
+    """Returns the keys to spread tasks over, most important first, with their bit widths; None is the host."""
     preferred = list(spec.placement.spread_over)
     groups: list[tuple[tuple[str, ...] | None, int]] = [
         (tuple(preferred[: number + 1]), GROUP_BITS) for number in range(len(preferred))

@@ -1,12 +1,14 @@
-"""Which host a task goes to, or in words why to none. Pure: from a snapshot to placements.
+"""Chooses a host for a task, or explains why none fits. Pure.
 
-A host must pass every filter (filters.py, affinity.py). Those that do are ranked, level by level
-(ranking.py): where its service has not failed again and again lately (a broken host would draw every task, as
-none stays on it); what the service prefers to be near; the fewest of its tasks in the groups of hosts that it is to be
-spread over, then on the host itself, then, where it says nothing of spreading, in the zone (`node.labels.zone`); the
-least reserved, in tenths of a host; its image there already; the least reserved exactly; the fewest tasks. A service
-that packs takes the fullest host that has room, rather than the one with the fewest of its tasks or the least
-reserved. Ties go by name, so every run decides the same.
+A host must pass every filter (filters.py, affinity.py). Those that do are ranked by these levels (ranking.py):
+1. no repeated recent failures of the service (a broken host would attract every task, as none stays on it);
+2. the service's preferred affinities;
+3. the fewest of its tasks in the host groups that it spreads over, then on the host, then, if it sets no spread, in
+   the zone (`node.labels.zone`);
+4. the least reserved, in tenths of a host; then having the image; the least reserved exactly; the fewest tasks.
+
+A service that packs takes the fullest host with room, rather than the one with the fewest of its tasks or the least
+reserved. Ties go by name, so the result is deterministic.
 """
 
 from __future__ import annotations
@@ -53,9 +55,9 @@ Related = tuple[objects.Task, list[tuple[int, int]]]
 
 @dataclass(frozen=True)
 class Candidate:
-    """A task that needs a host. `volumes`: those it uses, by name; one that has a host ties the task to it.
-    `node_id`: the only host that it may be on, of a service that follows hosts or shares namespaces with the task
-    `shares_with`; else empty. `home`: the host that it goes to if it can, since data that it takes over are there."""
+    """Describes a task that needs a host. `volumes`: its named volumes; one that has a host ties the task to it.
+    `node_id`: the only allowed host, as for a global service or one that shares namespaces with the task
+    `shares_with`; else empty. `home`: the preferred host, which has data that the task inherits."""
 
     task: objects.Task
     image: objects.Image
@@ -68,7 +70,7 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Placement:
-    """A host, or why there is none: in words, and what of it planners act on."""
+    """Holds the chosen host, or else the reason why none fits and the obstacles that planners act on."""
 
     node: objects.Node | None
     reason: str = ""
@@ -77,7 +79,7 @@ class Placement:
 
 @dataclass(frozen=True)
 class Fixed:
-    """What is the same for all tasks of a version of a service within a plan."""
+    """Caches what is the same for all tasks of one service version within a pass."""
 
     filters: list[Filter]
     allowed: Flags
@@ -85,7 +87,7 @@ class Fixed:
 
 
 class Scheduler:
-    """One pass: knows what is reserved on every node, and counts in what it places."""
+    """Places tasks during one pass. It tracks the reservations on every node, including its own placements."""
 
     def __init__(
         self,
@@ -96,8 +98,8 @@ class Scheduler:
         isolated: Container[str] = (),
         related: Callable[[objects.Task], Iterable[Related]] = lambda task: (),
     ) -> None:
-        """`isolated`: the names of those tenants. `related`: those that matter to a task, of the tasks that are not in
-        `tasks` and whose amounts `nodes` has already (census.py)."""
+        """Counts `tasks` on their hosts. `isolated`: the names of isolated tenants. `related` yields the tasks that
+        matter to a task, among those that are not in `tasks` but already counted in `nodes` (census.py)."""
         self._related = related
         self._permissions, self._isolated = permissions, isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
@@ -128,7 +130,7 @@ class Scheduler:
         return Placement(self.hosts.nodes[best])
 
     def promise(self, host: int, task: objects.Task) -> None:
-        """Counts the task as placed on that row, whether or not there is room as yet."""
+        """Counts the task as placed on that row, whether or not there is room yet."""
         self._meet(task)
         self._add(host, task)
         if asked := spec_of(task).resources.devices:
@@ -138,11 +140,11 @@ class Scheduler:
 
     @property
     def placed_count(self) -> int:
-        """How many tasks were placed so far: what `undo` can go back to."""
+        """Returns the number of tasks placed so far, as a mark for `undo`."""
         return len(self._log)
 
     def undo(self, placed_count: int) -> None:
-        """Takes back all placements after the first so many."""
+        """Undoes all placements after the first `placed_count`."""
         if len(self._log) == placed_count:
             return
         while len(self._log) > placed_count:
@@ -153,24 +155,24 @@ class Scheduler:
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
                 self._where.of(task.service_id).remove_last(task.slot)
-        self._boards.clear()  # which take room for something that only shrinks
+        self._boards.clear()  # they assume that free room only shrinks
         self._said.clear()
 
     def fits_but_for_room(self, candidate: Candidate) -> Flags:
-        """By host: whether nothing keeps the task from it but what ends with the tasks there."""
+        """Returns, by host, whether the task would fit if the tasks there freed their resources."""
         return self._fits(candidate, with_room=False)
 
     def fits(self, candidate: Candidate) -> Flags:
-        """By host: whether nothing keeps the task from it."""
+        """Returns, by host, whether the task fits."""
         return self._fits(candidate, with_room=True)
 
     def liking(self, task: objects.Task) -> Numbers:
-        """By host: how much of what the task prefers to be near it has."""
+        """Returns, by host, the score of the task's preferred affinities."""
         self._meet(task)
         return self._where.rules(task).liking()
 
     def tasks_of(self, service_id: str) -> ServiceTasks:
-        """Where the tasks of a service are, with those that were placed."""
+        """Returns where the tasks of a service are, including those placed in this pass."""
         return self._where.of(service_id)
 
     def move(self, task: objects.Task, source: int, target: int) -> None:
@@ -201,8 +203,8 @@ class Scheduler:
     def examine(
         self, candidate: Candidate, among: Iterable[str] | None = None
     ) -> list[tuple[objects.Node, list[Refusal]]]:
-        """All hosts by name, or those with these ids, each with everything that keeps the task from it; nothing where
-        it fits. Places nothing. Raises Refused where the task can be on no host whatever the hosts are."""
+        """Returns all hosts by name, or those in `among`, each with all its refusals of the task (none if it fits).
+        Places nothing. Raises Refused if the task cannot run regardless of hosts."""
         tied = self._tied_to(candidate)
         if isinstance(tied, Placement):
             raise Refused(tied.reason)
@@ -219,7 +221,7 @@ class Scheduler:
         return found
 
     def _count(self, task: objects.Task, taken: bool = False) -> None:
-        """`taken`: `hosts` has its amounts already."""
+        """Counts an existing task on its host. `taken`: `hosts` already includes its resources."""
         host = self.hosts.index.get(task.node_id)
         if host is None:
             return
@@ -249,7 +251,7 @@ class Scheduler:
                 self._where.add_alike(other.service_id, alike)
 
     def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
-        """What the task publishes on its host; read once a version of a service."""
+        """Returns the task's host ports, cached by service version."""
         key = (task.service_id, task.generation)
         known = self._ports.get(key)
         if known is None:
@@ -281,7 +283,7 @@ class Scheduler:
         return [*fixed.filters, *self._moving_filters(task, self._where.rules(task))]
 
     def _moving_filters(self, task: objects.Task, rules: Rules) -> list[Filter]:
-        """Those that placing other tasks changes."""
+        """Returns the filters that change as other tasks are placed."""
         resources = spec_of(task).resources
         cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
         devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
@@ -308,7 +310,7 @@ class Scheduler:
             len(self._where.guards_against(task)),
         )
         if spec_of(task).HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
-            return self._board(task, fixed).best()  # the rules do not count its own slot: a board of its own
+            return self._board(task, fixed).best()  # the rules ignore its own slot, so it needs its own ranking
         board = self._boards.get(key)
         if board is None:
             board = self._boards[key] = self._board(task, fixed)
@@ -328,7 +330,7 @@ class Scheduler:
         )
 
     def _tied_to(self, candidate: Candidate) -> int | Placement | None:
-        """The one host that it is for or that holds its volumes, or why there is none such; None: it is free."""
+        """Returns the only allowed host's row, a failed `Placement` if volumes allow none, or None if untied."""
         by_node: dict[str, list[str]] = {}
         if candidate.node_id:
             return self.hosts.index[candidate.node_id]

@@ -1,4 +1,4 @@
-"""Where the tasks of services are, and which services keep others away, as one plan has counted them. Pure."""
+"""Tracks, for one pass, where the tasks of services are and which services keep others away. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ Name = tuple[str, str, str]  # tenant, app, service
 
 
 class TaskLocations:
-    """`outdated` is called when rules that were given out know a service by another id, or as one without tasks."""
+    """Tracks task locations by service. It calls `outdated` when rules that it returned earlier know a service under
+    another id, or as having no tasks."""
 
     def __init__(self, hosts: Hosts, outdated: Callable[[], None]) -> None:
         self._hosts = hosts
@@ -26,7 +27,7 @@ class TaskLocations:
         self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
 
     def add(self, host: int, task: objects.Task) -> None:
-        """A wanted task on that row."""
+        """Counts a wanted task on that row."""
         service_id = task.service_id
         service = self._services.get(service_id)
         if service is not None:
@@ -48,7 +49,7 @@ class TaskLocations:
                 guards[key] = Guard(task.service, key[1], self.of(service_id))
 
     def add_alike(self, service_id: str, places: list[tuple[int, int]]) -> None:
-        """The slots and rows of further wanted tasks, of a version that `add` has seen."""
+        """Counts more wanted tasks, given as (slot, row), of a version that `add` has seen."""
         if (service := self._services.get(service_id)) is not None:
             service.add_all(places)
         else:
@@ -76,7 +77,7 @@ class TaskLocations:
 
 
 def guarding(task: objects.Task) -> Iterator[objects.Affinity]:
-    """Those by which it keeps the tasks of another service away."""
+    """Yields the task's required anti-affinities to other services."""
     for affinity in spec_of(task).placement.affinities:
         if affinity.required and affinity.anti and affinity.service not in ("", task.service):
             yield affinity

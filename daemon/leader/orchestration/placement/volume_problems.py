@@ -1,8 +1,9 @@
-"""What a volume lacks of what its file asks for. Pure.
+"""Finds the ways in which a volume falls short of its spec. Pure.
 
-`problems_of` is the only source: the leader stores its result with the volume (daemon/leader/volume_problems.py), and
-`doctor`, `volume ls`, `volume why` and events show what is stored. To add a kind of problem, add a check to `_CHECKS`.
-A message must not contain an age or anything else that changes while the problem lasts: each change is a write.
+`problems_of` is the only source: the leader stores its result with the volume (daemon/leader/volume_problems.py),
+and `doctor`, `volume ls`, `volume why` and events show what is stored. To add a kind of problem, add a check to
+`_CHECKS`. A message must not contain an age or anything else that changes while the problem lasts: each change is a
+write.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether 
 
 
 class VolumeContext:
-    """The cluster at one moment, shared by the checks of all volumes. `takeovers`: by volume id, why no copy could
-    take over when that was last examined, the oldest answer first; the caller keeps it from one look to the next."""
+    """Holds a snapshot of the cluster for the checks of all volumes. `takeovers`: by volume id, why no copy could
+    take over at the last examination, oldest answer first; the caller keeps it between polls."""
 
     def __init__(self, store: Store, now_unix_ms: int, takeovers: dict[str, str]) -> None:
         self.takeovers = takeovers
@@ -46,14 +47,14 @@ class VolumeContext:
         return VolumePlacement(self.draft, self.nodes)
 
     def suspects(self) -> list[Volume]:
-        """All volumes that have a problem stored, or for which a check may find one."""
+        """Returns the volumes that have a stored problem, or for which a check may find one."""
         store, table = self.draft.store, self.draft.store.table(Volume)
         found = [*table.where(_is_suspect), *filter(None, map(table.get, (*self.fence_kills, *self.unused)))]
         found += (each for node in store.table(Node).where(_has_full_pool) for each in table.by("node", node.meta.id))
         return list({each.meta.id: each for each in found}.values())
 
     def examine_takeovers(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
-        """Of the next few volumes in turn: examining a thousand at once would hold up the leader."""
+        """Updates `takeovers` for the next few volumes in turn; a thousand at once would stall the leader."""
         copied = {each.meta.id: each for each in self.draft.store.table(Volume).where(_is_copied)}
         for volume_id in self.takeovers.keys() - copied.keys():
             del self.takeovers[volume_id]
@@ -64,7 +65,7 @@ class VolumeContext:
 
     @cached_property
     def fence_kills(self) -> dict[str, objects.Task]:
-        """By volume id, the last task that the fence has killed lately."""
+        """Returns, by volume id, the last task that fencing killed recently."""
         killed = self.draft.store.table(objects.Task).where(_was_fenced)
         lately = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
         return {task.status.fenced_volume_id: task for task in sorted(lately, key=age_key)}
@@ -78,7 +79,7 @@ class VolumeContext:
 
 
 def problems_of(volume: Volume, around: VolumeContext) -> list[VolumeProblem]:
-    """At most one of each kind, the worst first; none for a sound volume."""
+    """Returns the volume's problems, worst first and at most one of each kind."""
     if volume.removing:
         return []
     return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
@@ -174,7 +175,7 @@ def _takeover(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _why_no_takeover(volume: Volume, around: VolumeContext) -> str:
-    """Why the volume would not fail over if its host were lost now; empty if it would."""
+    """Returns why the volume would not fail over if its host were lost now; empty if it would."""
     group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
         return why
@@ -195,7 +196,7 @@ def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield unused_data.problem_of(volume, found)
 
 
-# What a new one finds must also be among `VolumeContext.suspects`.
+# `VolumeContext.suspects` must include every volume in which a new check can find a problem.
 _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] = (
     _failures,
     _space,

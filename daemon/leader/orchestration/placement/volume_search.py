@@ -1,8 +1,8 @@
-"""Finds the data of a volume among what the hosts say they have. Pure.
+"""Finds a volume's data among what the hosts report. Pure.
 
-A search begins when a volume's host reports its data missing, and for every volume when a backup is restored: it may
-have moved or failed over since. No task gets the volume meanwhile. Each change of host raises the claim's number, so
-the data with the highest number are the newest. Older data are used only on an operator's word.
+A search begins when a volume's host reports its data missing, and for every volume when a backup is restored, since
+it may have moved or failed over since. No task gets the volume meanwhile. Each change of host raises the claim's
+number, so the data with the highest number is the newest. Older data is used only if an operator says so.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from spec.words import names_text
 
 
 def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
-    """One step for a volume with a search."""
+    """Advances the search for a volume's data by one step."""
     search = volume.search
     finds = {node_id: find for node_id, find in search.finds.items() if node_id in nodes}
     if volume.removing or not (volume.node_id or search.restored):
@@ -47,7 +47,8 @@ def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
 
 
 def _may_have_taken_over(volume: Volume) -> set[str]:
-    """After a failover the old host still has data, so the first ones that are found need not be the newest."""
+    """Returns the hosts that must report first: after a failover the old host still has data, so the first data
+    found need not be the newest."""
     return {volume.node_id, *(each.node_id for each in volume.copies)} if volume.storage.copies else set()
 
 
@@ -63,7 +64,7 @@ def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> N
 
 
 def take_found(draft: Draft, volume: Volume, node: Node) -> None:
-    """Makes what that host has found the volume's data, in place."""
+    """Makes the data found on that host the volume's data. Changes `volume` in place."""
     find = VolumeFind()
     find.CopyFrom(volume.search.finds[node.meta.id])
     if node.meta.id != volume.node_id:
@@ -95,14 +96,14 @@ def _end(volume: Volume) -> None:
 
 
 def stop_users(draft: Draft, volume: Volume, why: str) -> None:
-    """Replaces the tasks that have the volume on its present host."""
+    """Replaces the tasks that use the volume on its current host."""
     for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
         if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
             stop_and_follow(draft, task, why)
 
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
-    """Sentences for `volume why`."""
+    """Returns the sentences that `volume why` prints about the search."""
     name, finds = full_name(volume), volume.search.finds
     lines = []
     if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):

@@ -1,4 +1,4 @@
-"""Where volumes and their copies are: moves, drains and failover. Tasks then follow their volumes. Pure."""
+"""Places volumes and their copies, through moves, drains and failover. Tasks then follow their volumes. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MOVE_RETRY_MS = 30_000
 
 
 class VolumePlacement:
-    """One pass."""
+    """Plans volumes for one pass."""
 
     def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
@@ -40,7 +40,7 @@ class VolumePlacement:
         self._waiting: set[str] = set()
 
     def plan(self, ids: Iterable[str]) -> set[str]:
-        """Of these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
+        """Plans these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
         draft, seen = self._draft, set[str]()
         for stored in self._restless(ids):
             if draft.full:
@@ -60,7 +60,7 @@ class VolumePlacement:
             self._waiting.add(volume_id)
 
     def _restless(self, ids: Iterable[str]) -> list[Volume]:
-        """Those that may need a step. A new reason for one must also be added to the index in raft/schema.py."""
+        """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py."""
         table = self._draft.store.table(Volume)
         stored = (volume for each in ids if (volume := table.get(each)) is not None)
         found = (each for each in stored if not all(map(self._is_well, table.kind.indexes["rests_on"](each))))
@@ -82,7 +82,8 @@ class VolumePlacement:
         return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
 
     def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
-        """For every other host, or these: why it cannot take the group, to follow its name; empty where it can."""
+        """Returns, for each other host (or those in `among`), why it cannot take the group; empty if it can. Each
+        reason is a phrase that follows the host's name."""
         found = {}
         for node in self._nodes.values() if among is None else filter(None, map(self._nodes.get, among)):
             if node.meta.id != group.node_id:
@@ -104,7 +105,7 @@ class VolumePlacement:
             yield Candidate(task, image or objects.Image())
 
     def _target(self, group: Group, failover: bool) -> Node | None:
-        """Of those that can take it, the one with the newest data."""
+        """Returns the eligible host with the newest data, and reserves room there for the group's tasks."""
 
         def rank(node_id: str) -> tuple[int, int, str]:
             copies = [claims.copy_on(each, node_id) or VolumeCopy() for each in group.volumes]
@@ -176,7 +177,7 @@ class VolumePlacement:
                 group.begin_move(target, drain=True)
 
     def _revoke(self, group: Group) -> None:
-        """Lets the leases run out as long as a volume fails and another host can take over."""
+        """Revokes the claims, so that their leases expire, while a volume is broken and another host can take over."""
         broken = any(each.problem and each.created for each in group.volumes) and _is_needed(group)
         revoked = broken and "" in self.refusals(group, failover=True).values()
         for each in group.volumes:
@@ -215,7 +216,7 @@ class VolumePlacement:
                     stop_and_follow(draft, task, f"its volumes move to {target.meta.name}")
 
     def _recover(self, group: Group) -> None:
-        """After a lease has run out, or the host was removed."""
+        """Fails over or grants the claims again after a lease has expired or the host was removed."""
         draft, home, volumes = self._draft, group.home, group.volumes
         up = home is not None and home.state == objects.NODE_STATE_READY
         ended = not any(map(claims.is_leased, volumes))
@@ -238,7 +239,7 @@ class VolumePlacement:
                     claims.grant(draft.edit(each), home, each.pool)
 
     def _go_back(self, group: Group) -> None:
-        """The target of a move fails before any task has had the volumes there."""
+        """Undoes a move whose target failed before any task used the volumes there."""
         volumes = group.volumes
         if all(each.claim.state == Claim.STATE_GRANTED and not each.claim.lease_ms for each in volumes):
             target = self._target(group, failover=True) if all(map(_can_go_on, volumes)) else None
@@ -250,7 +251,7 @@ class VolumePlacement:
                     claims.note_failure(each, f"it was not moved: {why}", self._draft.now_unix_ms)
 
     def _keep_copies(self, volume: Volume) -> None:
-        """A copy is given up only when enough better ones are complete, and the volume itself is well."""
+        """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
         draft, wanted, home = self._draft, volume.storage.copies, self._nodes.get(volume.node_id)
         if not (wanted or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
             return
@@ -284,7 +285,7 @@ class VolumePlacement:
         return node.availability != objects.AVAILABILITY_DRAINING or comes_back(node)
 
     def _host_for_copy(self, volume: Volume) -> Node | None:
-        """Where its tasks could run, beside the copies of their other volumes, and in another zone."""
+        """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
         draft, taken = self._draft, {volume.node_id, *(each.node_id for each in volume.copies)}
         free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
         free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
@@ -305,7 +306,7 @@ class VolumePlacement:
 
 
 def why_busy(draft: Draft, group: Group) -> str:
-    """Why no move can begin now."""
+    """Returns why no move can begin now; empty if one can."""
     for each in group.volumes:
         unsettled = each.HasField("claim") and each.claim.state != Claim.STATE_ACTIVE
         if unsettled or each.HasField("move") or each.HasField("restore") or each.removing:
@@ -320,18 +321,18 @@ def why_busy(draft: Draft, group: Group) -> str:
 
 
 def _is_needed(group: Group) -> bool:
-    """On another host. What nobody waits for loses nothing by waiting for its own."""
+    """Returns whether the group is needed on another host. Volumes that nothing waits for can wait for their own."""
     detached = any(each.removing and Can.ATTACH in capabilities(each.storage) for each in group.volumes)
     return (detached or any(map(alive, group.tasks))) and not group.why_pinned(by_itself=True)
 
 
 def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:
-    """Most is sent while the tasks still run."""
+    """Returns whether the copy is recent enough to stop the tasks; most data is sent while they still run."""
     return not is_incremental(volume.storage) or copy.taken_unix_ms not in (0, volume.move.copied_unix_ms)
 
 
 def _can_go_on(volume: Volume) -> bool:
-    """Without its host."""
+    """Returns whether the volume can be used without its current host."""
     if fails_over(volume.storage):
         return claims.outlives_host(volume)
     return any(each.current for each in claims.whole_copies(volume))

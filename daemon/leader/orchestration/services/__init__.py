@@ -1,1 +1,1 @@
-"""The life of a service: replicas, rollouts, jobs, scaling and removal."""
+"""Manages the life cycle of services: replicas, rollouts, jobs, scaling and removal."""

@@ -1,12 +1,12 @@
-"""How many tasks a service that is scaled by its load is to have. Pure; time is handed in.
+"""Decides how many tasks an autoscaled service should have. Pure; the caller passes the time.
 
-A measure asks for ceil(total / target) tasks, and of several the one that asks for most counts. Within TOLERANCE of the
-target nothing changes. Slots of which no load is known count as idle where more are asked for and as fully loaded where
-fewer are, so what is not known never changes anything by itself. Up at once (or when it has been asked for during
-`up_stabilisation`), at most by GROWTH_FACTOR or GROWTH_TASKS at a time; down only to the most that was asked for during
-all of `stabilisation`; never down while a rollout goes on; never outside of the bounds.
+Each metric recommends ceil(total / target) tasks, and the highest recommendation wins. Within TOLERANCE of the
+target nothing changes. Slots with unknown load count as idle when scaling up and as fully loaded when scaling down,
+so missing data alone never causes a change. Scaling up is immediate (or waits for `up_stabilisation`) and limited to
+GROWTH_FACTOR or GROWTH_TASKS per step. Scaling down goes only to the highest recommendation within `stabilisation`,
+and never happens during a rollout. The count always stays within the bounds.
 
-After Kubernetes' HorizontalPodAutoscaler:
+This follows Kubernetes' HorizontalPodAutoscaler:
 https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details
 """
 
@@ -25,15 +25,15 @@ TOLERANCE = 0.1
 GROWTH_FACTOR = 2
 GROWTH_TASKS = 4
 STABILISATION_MS_DEFAULT = 300_000
-NOTE_MS_MIN = 10_000  # between two notes of what was found, where nothing is changed
-NOTE_AGAIN_MS = 60_000  # that the loads are others now
+NOTE_MS_MIN = 10_000  # between two status writes that leave the replica count unchanged
+NOTE_AGAIN_MS = 60_000  # the same, if only the loads differ
 _ROUNDING = 1e-9
 Autoscaling = objects.Autoscaling
 
 
 @dataclass
 class History:
-    """What was asked for lately, of one service; in the leader's memory only."""
+    """Holds the recent recommendations for one service, in the leader's memory only."""
 
     began_ms: int
     asked: deque[tuple[int, int]] = field(default_factory=deque)  # (when, tasks), oldest first
@@ -44,7 +44,7 @@ class History:
             self.asked.popleft()
 
     def within(self, now_ms: int, window_ms: int, before: int, choose: Callable[[Sequence[int]], int]) -> int:
-        """The least or most that was asked for during a time; `before` is what counts of the time before `began_ms`."""
+        """Returns `choose` of the recommendations in the window; `before` stands in for the time before `began_ms`."""
         found = [tasks for at_ms, tasks in self.asked if at_ms >= now_ms - window_ms]
         if self.began_ms > now_ms - window_ms:
             found.append(before)
@@ -53,10 +53,10 @@ class History:
 
 @dataclass(frozen=True)
 class Asked:
-    """`tasks` None: nothing is known."""
+    """Recommends a number of tasks; `tasks` is None if no load is known."""
 
     tasks: int | None
-    because: str  # in words
+    because: str  # for display
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ class Decision:
 
 
 def needed(values: Sequence[float | None], target: float) -> int | None:
-    """Tasks that a load asks for; `values` of each slot that is to have one now. None: nothing is known."""
+    """Returns the number of tasks that a load needs, or None if it is unknown. `values` has one entry per slot."""
     known = [value for value in values if value is not None]
     if not known or target <= 0:
         return None
@@ -81,7 +81,7 @@ def needed(values: Sequence[float | None], target: float) -> int | None:
 
 
 def ask(loads: Sequence[Load], present: int) -> Asked:
-    """What all measures together ask for: where one is not known, no fewer than there are."""
+    """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
     found = [(needed(load.values, load.measure.target), load) for load in loads]
     known = [(tasks, load) for tasks, load in found if tasks is not None]
     if not known:
@@ -97,7 +97,7 @@ def ask(loads: Sequence[Load], present: int) -> Asked:
 
 
 def decide(service: objects.Service, asked: Asked, history: History, now_ms: int) -> Decision:
-    """What the service is to have now. `asked` is the last that `history` has."""
+    """Returns how many replicas the service should have now. `asked` is the newest entry of `history`."""
     scale, present = service.spec.autoscale, service.spec.replicas
     low, high = max(scale.replicas_min, 1), max(scale.replicas_max, 1)
     if not low <= present <= high:
@@ -131,7 +131,7 @@ def decide(service: objects.Service, asked: Asked, history: History, now_ms: int
 
 
 def rolling(service: objects.Service) -> bool:
-    """Whether a new version of it is on its way, or stopped half way."""
+    """Returns whether a rollout of the service is in progress or stopped halfway."""
     if service.HasField("traffic"):
         return True
     over = (objects.Rollout.STATE_UNSPECIFIED, objects.Rollout.STATE_DONE)
@@ -139,7 +139,7 @@ def rolling(service: objects.Service) -> bool:
 
 
 def changed(service: objects.Service, decision: Decision, loads: Sequence[Load], now_ms: int) -> objects.Service | None:
-    """The service with the decision in it; None where there is nothing that must be stored now."""
+    """Returns a copy of the service with the decision applied, or None if nothing needs to be stored now."""
     known = service.autoscaling
     if decision.replicas == service.spec.replicas:
         age_ms = now_ms - known.looked_unix_ms
@@ -162,7 +162,7 @@ def changed(service: objects.Service, decision: Decision, loads: Sequence[Load],
 
 
 def measured(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
-    """The loads in words."""
+    """Returns the loads formatted for display."""
     return [
         objects.LoadMeasured(
             what=load.measure.what,
@@ -175,7 +175,7 @@ def measured(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
 
 
 def _as_shown(loads: Sequence[objects.LoadMeasured]) -> list[tuple[str, str, int]]:
-    """As far as it is worth a commit that they are others."""
+    """Returns the loads rounded so that only a difference worth a commit shows."""
     return [(load.what, load.target, (load.percent + 5) // 10) for load in loads]
 
 

@@ -1,7 +1,7 @@
-"""What the load of a service is beside what its file wants a task to have. Pure.
+"""Computes the load of a service, for comparison with its autoscaling targets. Pure.
 
-Loads come from hosts, per task (proto TaskLoad). What is measured over a moment, CPU and how fast counters grow, jumps
-about and is smoothed with a time constant of SMOOTHING_S.
+Hosts report loads per task (proto TaskLoad). CPU use and counter rates fluctuate, so they are smoothed with a time
+constant of SMOOTHING_S.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ Read = Callable[[TaskLoad], float | None]
 
 @dataclass(frozen=True)
 class Measure:
-    """One thing that is measured: of a task, in some unit; `target` in the same."""
+    """Describes one per-task metric to scale by; `target` has the same unit as the values."""
 
     what: str
     target: float
     read: Read
     words: Callable[[float], str]
-    metric: objects.ScrapedMetric | None = None  # where it is one
+    metric: objects.ScrapedMetric | None = None  # set for a scraped metric
 
 
 @dataclass(frozen=True)
 class Load:
-    """A measure with what was found: a value for each slot that is to have a task, None where none is known."""
+    """Holds the values of a metric: one per desired slot, None where it is unknown."""
 
     measure: Measure
     values: Sequence[float | None]
-    problem: str = ""  # why values are not known, in words, of one task
+    problem: str = ""  # why values are unknown, as reported for one task
 
     @property
     def average(self) -> float | None:
@@ -47,14 +47,14 @@ class Load:
 
 
 class Smoothed:
-    """Loads of tasks as they come in, smoothed; forgets tasks that it is not given any more."""
+    """Smooths the reported loads of tasks, and forgets tasks that are no longer reported."""
 
     def __init__(self) -> None:
         self._values: dict[str, TaskLoad] = {}
         self._at_s: float | None = None
 
     def take(self, loads: Mapping[str, TaskLoad], now_s: float) -> Mapping[str, TaskLoad]:
-        """The newest loads by task, all of them; what they come to now."""
+        """Takes the newest loads of all tasks, by task id, and returns the smoothed ones."""
         elapsed_s = 0.0 if self._at_s is None else max(now_s - self._at_s, 0.0)
         self._at_s = now_s
         weight = 1.0 - math.exp(-elapsed_s / SMOOTHING_S)
@@ -77,7 +77,7 @@ def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
 
 
 def measures_of(spec: objects.ServiceSpec) -> list[Measure]:
-    """All that the service is scaled by."""
+    """Returns all metrics that the service is scaled by."""
     scale, resources = spec.autoscale, spec.resources
     found = []
     cpu_millis = resources.cpu_reserved_millis or resources.cpu_limit_millis
@@ -98,10 +98,10 @@ def measures_of(spec: objects.ServiceSpec) -> list[Measure]:
 
 
 def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Mapping[str, TaskLoad]) -> list[Load]:
-    """Each measure of a service with these tasks.
+    """Returns the load of a service with these tasks, for each of its metrics.
 
-    Tasks that are starting count as not known: what they use then says nothing. Those that are not ready any more do
-    count, since too much load may be why. Two tasks of a slot, of which one replaces the other, are one.
+    Starting tasks count as unknown, since their use is not representative. Tasks that are no longer ready do count,
+    since overload may be the cause. A task and its replacement in the same slot count as one.
     """
     counted = [task for task in tasks if alive(task) and gets_traffic(service, task) and _tells(task)]
     found = []

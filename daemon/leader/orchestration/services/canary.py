@@ -1,7 +1,7 @@
-"""Whether the new tasks of a canary say that they are well: a look at a metric of theirs, or the share of two. Pure.
+"""Checks the health of a canary's new tasks by one of their metrics, or by the ratio of two. Pure.
 
-A share is of the sums over all new tasks, so that a quiet task does not count as much as a busy one; where nothing was
-done as yet (the whole is 0) nothing is known.
+A ratio is taken between the sums over all new tasks, so that an idle task counts less than a busy one. While the
+denominator is 0, the result is unknown.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from spec.rollout import MILLION
 
-# Which metrics of a service's tasks hosts are to ask for, and what they said. Pure.
+# Reading the metrics that hosts scraped from tasks.
 
 
 def value_in(load: TaskLoad, metric: objects.ScrapedMetric) -> float | None:
@@ -36,13 +36,13 @@ def _scraped(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
 @dataclass(frozen=True)
 class CanaryVerdict:
     state: objects.CheckState.ValueType
-    message: str  # in words
+    message: str  # for display
 
 
 def evaluate_canary(
     service: objects.Service, tasks: Sequence[objects.Task], loads: Mapping[str, TaskLoad]
 ) -> CanaryVerdict:
-    """What the new tasks of a service say now; `loads` by task."""
+    """Returns the verdict on the service's new tasks. `loads` is keyed by task id."""
     check = service.spec.rollout.check
     fresh = [task for task in tasks if serving(task) and task.generation == service.generation]
     known = [loads[task.meta.id] for task in fresh if task.meta.id in loads]

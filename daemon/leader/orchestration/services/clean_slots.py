@@ -1,8 +1,9 @@
-"""The slots of a large service that a pass over all of it, as in a rollout or a job, only has to count. Pure.
+"""Finds the clean slots of a large service, which a full pass (as in a rollout or a job) only has to count. Pure.
 
-A slot is calm when its one task is ready and has settled on a host where it may stay, or has completed its part of the
-job's run; and all others are history that is kept. Nothing is planned for it until a rollout gets to it, or its service
-has no use for it. A new reason to plan such a slot must be added here; the tests compare with a pass that plans all.
+A slot is clean when its one task is ready and has settled on a host where it may stay, or has completed its part of
+the job's run, and all its other tasks are retained history. It is not planned until a rollout reaches it or the
+service no longer needs it. A new reason to plan such a slot must be added here; the tests compare with a pass that
+plans all.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from raft.store import Table
 
 R = TypeVar("R")
 
-TASKS_MIN: float = 200  # of a service; fewer are all planned
+TASKS_MIN: float = 200  # a service with fewer tasks is always planned in full
 
 
 class Serving(NamedTuple):
-    """The task of a calm slot, and what each pass asks of it."""
+    """Holds the task of a clean slot, with the fields that every pass reads."""
 
     task: objects.Task
     generation: int
@@ -38,7 +39,7 @@ class Serving(NamedTuple):
 
 
 class Completed(NamedTuple):
-    """A calm slot of a job."""
+    """Describes a clean slot of a job."""
 
     run: int
     runs: frozenset[int]  # of which it has tasks
@@ -46,7 +47,7 @@ class Completed(NamedTuple):
 
 @dataclass
 class Sorted(Generic[R]):
-    """The slots of one service that have tasks."""
+    """Splits the slots of one service that have tasks into clean ones and the others."""
 
     calm: dict[int, R] = field(default_factory=dict)
     others: set[int] = field(default_factory=set)
@@ -58,8 +59,7 @@ class Sorted(Generic[R]):
 
 
 class _ByTasks(Generic[R]):
-    """For `Table.derived`, of tasks: the slots that are calm as far as their own tasks say, of the services that were
-    asked for."""
+    """Caches, via `Table.derived`, the slots that are clean judging by their tasks alone, for the services queried."""
 
     def __init__(self, judge: Callable[[list[objects.Task]], R | None]) -> None:
         self._judge = judge
@@ -86,7 +86,7 @@ class _ByTasks(Generic[R]):
 
 
 def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> Sorted[Serving] | None:
-    """None where all are to be planned."""
+    """Returns the service's slots split into clean and others, or None if all must be planned."""
     if shares(service.spec) or service.spec.zones.slots or (found := _sorted(draft, service, _serving)) is None:
         return None
     hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
@@ -103,7 +103,7 @@ def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
 
 
 def sort_job(draft: Draft, service: objects.Service) -> Sorted[Completed] | None:
-    """The same, while only the latest run goes on, and is of the present version."""
+    """Does the same for a job, but only while the latest run alone is active and has the current version."""
     if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
         return None
     if (found := _sorted(draft, service, _completed)) is not None:

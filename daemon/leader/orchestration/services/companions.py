@@ -1,8 +1,8 @@
-"""Tasks that share namespaces of others go where those go, and end when those end. Pure.
+"""Makes tasks that share another task's namespaces (sharers) move and end with that task (their owner). Pure.
 
-Where the other task is replaced by a newer one that is ready, so is the task that shares with it: its replacement
-joins the newer one, and both older ones stay until that is ready, for a while. Where the other task ends, or is told to
-stop all the same, the task is replaced at once: nobody stays in namespaces whose owner has gone.
+When a newer, ready task replaces the owner, the sharer is replaced too: its replacement joins the new owner, and
+both old tasks stay for a limited time until it is ready. When the owner ends or is told to stop anyway, the sharer
+is replaced at once: no task stays in namespaces whose owner is gone.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from daemon.state.tasks import age_key, alive, assigned, ended, serving, settled
 from proto import objects_pb2 as objects
 
 GO_OVER_MS_MAX = 30_000  # for a replacement to be ready beside the newer task
-TOLD_MS_MAX = 1_000  # from the end of a task to the news of the one that it shared with
+TOLD_MS_MAX = 1_000  # from the report of a sharer's end to that of its owner's
 KILLED = 137  # as the kernel ends all of a process id namespace with its first process (pid_namespaces(7))
 
 
 def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] | None) -> None:
-    """All that is due for one service, before the rest is planned for it."""
+    """Replaces the service's tasks whose owners have ended or been replaced. Runs before the service's other steps."""
     joined = [task for task in draft.tasks_of(service.meta.id, slots) if task.shares_with]
     for task in sorted(joined, key=age_key):
         if draft.full:
@@ -41,8 +41,8 @@ def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] |
 
 
 def goes_over(draft: Draft, task: objects.Task) -> bool:
-    """Whether a newer task has taken the place of the one that it shares with, so that its own is beside that. Not in a
-    blue/green change, both sides of which stay as they are."""
+    """Returns whether a newer task has replaced this task's owner, so that it must follow. Never true in a
+    blue/green change, where both sides stay as they are."""
     owner = owner_service(draft, task) if task.shares_with and alive(task) else None
     if owner is None or owner.HasField("traffic"):
         return False
@@ -53,8 +53,8 @@ def goes_over(draft: Draft, task: objects.Task) -> bool:
 def kept_for_sharers(
     draft: Draft, older: Sequence[objects.Task], newest: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
-    """Those of `older`, which `newest` has replaced, that stay until the tasks that share with them have gone over.
-    Updates end that after a while, and what is replaced by its like does where budgets allow it."""
+    """Returns those of `older`, which `newest` has replaced, that must stay until their sharers have followed. In an
+    update the wait is limited; a replacement within one version also waits for the sharers' disruption budgets."""
     return [task for task in older if not ended(task) and _is_kept(draft, task, newest, nodes)]
 
 
@@ -65,7 +65,7 @@ def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapp
         tasks = draft.tasks_of(service.meta.id, (sharer.slot,))
         others = [each for each in tasks if wanted(each) and each.meta.id != sharer.meta.id]
         if not others:
-            return True  # it is made at once
+            return True  # its replacement is about to be created
         last = max(others, key=age_key)
         until_unix_ms = last.meta.created_unix_ms + GO_OVER_MS_MAX
         if not ended(last) and not last.attempt and until_unix_ms > draft.now_unix_ms:
@@ -77,8 +77,8 @@ def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapp
 
 
 def may_have_ended_with_owner(draft: Draft, task: objects.Task) -> bool:
-    """Whether it is too early to say that a task has failed by itself: one whose process ids are another's ends before
-    that one does, and so is told of before it."""
+    """Returns whether it is too early to blame the task for its failure: a task in its owner's PID namespace ends,
+    and is reported, before the owner."""
     if not task.shares_with or task.status.state != objects.TASK_STATE_FAILED or task.status.out_of_memory:
         return False
     if task.status.exit_code not in (0, KILLED) or left(draft, task):
@@ -91,7 +91,7 @@ def may_have_ended_with_owner(draft: Draft, task: objects.Task) -> bool:
 
 
 def _over(task: objects.Task) -> bool:
-    """It has ended, and is not to be followed by another whatever ended it; or it is not on a host as yet."""
+    """Returns whether the task needs no replacement: it has no host yet, succeeded, or ended and is never restarted."""
     if not assigned(task) or succeeded(task):
         return True
     return ended(task) and spec_of(task).restart.condition == objects.RestartPolicy.CONDITION_NONE

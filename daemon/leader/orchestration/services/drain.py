@@ -1,10 +1,9 @@
-"""The last tasks of a draining host: those that a volume ties to it, or that no host with one already may take. Pure.
+"""Stops the last tasks of a draining host: those tied to it by a volume, or that no other host can take. Pure.
 
-They cannot be replaced elsewhere first, so they are stopped when every task that can move has been moved, as far as
-the disruption budgets of their services allow;
-their successors stay pending, and say why, until the host takes tasks again.
+They cannot be replaced elsewhere first, so they are stopped once every movable task has moved, as far as their
+services' disruption budgets allow. Their successors stay pending, with a reason, until the host accepts tasks again.
 
-Where the host is to come back, as in maintenance, tasks also wait for its bind mounts and anonymous volumes.
+If the host is expected back, as in maintenance, its bind mounts and anonymous volumes tie tasks to it too.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from spec.words import duration_text
 
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """For each draining host on which nothing else is wanted any more."""
+    """Stops the tied tasks of each draining host that has no movable task left."""
     for node in _draining(draft, nodes):
         if node.availability != objects.AVAILABILITY_DRAINING:
             continue
@@ -66,8 +65,8 @@ def _stop_tied_task(
 
 
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """An isolated tenant holds up a drain only for so long, whether by a budget or by a replacement that never gets
-    ready."""
+    """Stops the tasks of isolated tenants that have held up a drain for too long, whether by a disruption budget or
+    by a replacement that never becomes ready."""
     for node in _draining(draft, nodes) if draft.strictness.isolated else ():
         began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
         if not any(began):
@@ -106,13 +105,13 @@ def _inherits(task: objects.Task, node: objects.Node) -> str:
 
 
 def waits_for_data(task: objects.Task, node: objects.Node) -> bool:
-    """Its successor is to run on the same host."""
+    """Returns whether the task's data requires its successor to run on the same host."""
     return bool(named_volumes(spec_of(task))) or (comes_back(node) and has_local_data(task))
 
 
 def lasting_obstacles(task: objects.Task) -> Obstacles:
-    """Its successor may wait for a host without the port that it publishes, with devices left, or with fewer tasks of
-    its service: as long as the others run, there is none."""
+    """Returns the obstacles to the task's successor that last as long as other tasks run: the per-host replica
+    limit, a taken host port, and held devices."""
     return [
         PER_NODE_MAX,
         *([PORT_TAKEN] if host_ports(spec_of(task)) else []),

@@ -1,8 +1,8 @@
-"""Floating addresses: outside addresses of services and of the cluster, each held by one healthy host. Pure.
+"""Assigns each floating address (an external address of a service or the cluster) to one healthy host. Pure.
 
-The holder is a node by a lease in the store; its host puts the address on an interface and lets the kernel drop it
-when it is cut off for as long as it takes to be declared down (daemon/agent/floating_addresses/agent.py), so that no two hosts
-hold one for long.
+A lease in the store names the holder. That host puts the address on an interface and has the kernel drop it once the
+host has been cut off for as long as it takes to be declared down (daemon/agent/floating_addresses/agent.py), so two
+hosts never hold one address for long.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ HostTest = Callable[[objects.Node], bool]
 
 
 def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """Gives each address that a service or the cluster asks for to a host, and moves those whose host is unfit.
+    """Assigns each address that a service or the cluster requests to a host, and moves those whose host is unfit.
 
-    The present holder keeps it while it is fit; else it goes to the host with most ready tasks of its services, and
-    among equals to the one that holds fewest addresses. Without a fit host it stays where it is. In a
-    rehearsal, no host gets any."""
+    The current holder keeps an address while it is fit. Otherwise it goes to the host with the most ready tasks of
+    its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
+    """
     of_cluster = {each.ip: each for each in draft.store.table(ClusterAddress) if each.ip}
     wanted = {} if is_rehearsal(draft.store) else {**_wanted(draft), **{address: [] for address in of_cluster}}
     held = {
@@ -81,8 +81,9 @@ def _anywhere(_node: objects.Node) -> bool:
 def _site_of(
     address: str, holder: objects.Node | None, nodes: Mapping[str, objects.Node], needed: Iterable[str]
 ) -> HostTest:
-    """ARP moves an address inside one site only, even if others have the same range. Of the sites with a host that
-    meets the constraints `needed`, that is the holder's; at first, those whose addresses are most like it."""
+    """Returns a test for the site that may hold the address, since ARP moves it only within one, even if others use
+    the same range. Among the sites with a host that meets `needed`, that is the holder's, or else those whose host
+    addresses share the longest prefix with it."""
     parsed = constraints.parse_all(needed)
     hosts = [node for node in nodes.values() if all(each.allows(node) for each in parsed)] or list(nodes.values())
     if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
@@ -95,7 +96,7 @@ def _site_of(
 
 
 def _shared_bits(one: str, other: str) -> int:
-    """Of their common prefix, up to the length that a LAN's usually has."""
+    """Returns the length of the addresses' common prefix, capped at the usual prefix length of a LAN."""
     if not other or (":" in one) != (":" in other):
         return 0
     bits, lan_bits = (128, 64) if ":" in one else (32, 24)
@@ -103,7 +104,7 @@ def _shared_bits(one: str, other: str) -> int:
 
 
 def _best_for_cluster(draft: Draft, allowed: HostTest, in_site: HostTest, holder: objects.Node | None) -> list[str]:
-    """Only voters serve the API. Where no host serves both that and ingress, ingress comes first."""
+    """Returns the best hosts for a cluster address: voters (for the API) with ingress, else ingress, else voters."""
     table = draft.store.table(objects.Node)
     for kind in (_serves_both, _serves_routes, _serves_api):
         if holder is not None and kind(holder) and allowed(holder) and in_site(holder):
@@ -126,7 +127,7 @@ def _serves_api(node: objects.Node) -> bool:
 
 
 def _wanted(draft: Draft) -> dict[str, list[str]]:
-    """Services' ids by the address that they ask for."""
+    """Returns the ids of the services that request each address."""
     found: dict[str, list[str]] = {}
     for stored in draft.store.table(objects.Service).where(_asks):
         for address in stored.spec.floating_addresses:
@@ -144,7 +145,7 @@ def _fit(node: objects.Node, routed: bool) -> bool:
 
 
 def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:
-    """By node."""
+    """Returns the number of ready tasks of these services by node id."""
     counts: dict[str, int] = {}
     for service_id in service_ids:
         for task in draft.tasks_of(service_id):

@@ -1,7 +1,7 @@
-"""Runs of a job: begun, ended, remembered. Pure; a service's runs are changed in place.
+"""Starts, ends and retains the runs of a job. Pure; a service's runs are changed in place.
 
-A run is begun in the same transaction that notes what it was begun for (its version, or the moment of the schedule), so
-neither a change of the leader nor a second plan begins it twice.
+A run starts in the same transaction that records its trigger (the version, or the scheduled time), so neither a
+leader change nor a second pass starts it twice.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from proto import objects_pb2 as objects
 from proto.rules.cron import Cron, CronError, parse
 
 KEEP_DEFAULT = 3  # runs that have ended
-LATE_MS_MAX = 60_000  # a moment that is noticed later than this was missed
+LATE_MS_MAX = 60_000  # a scheduled time that is noticed later than this counts as missed
 
 
 def going(service: objects.Service) -> list[objects.JobRun]:
-    """Runs that have not ended, oldest first."""
+    """Returns the runs that have not ended, oldest first."""
     return [run for run in service.runs if not run.finished_unix_ms]
 
 
 def begin_run(service: objects.Service, now_unix_ms: int, moment_unix_ms: int = 0) -> objects.JobRun:
-    """Notes another run of the service as it is now."""
+    """Adds and returns a run of the service's current version."""
     service.run_count += 1
     return service.runs.add(
         number=service.run_count,
@@ -31,19 +31,19 @@ def begin_run(service: objects.Service, now_unix_ms: int, moment_unix_ms: int = 
 
 
 def end_run(run: objects.JobRun, outcome: objects.JobRun.Outcome.ValueType, why: str, now_unix_ms: int) -> None:
-    """Notes how it ended."""
+    """Records the run's outcome."""
     run.finished_unix_ms, run.outcome, run.message = now_unix_ms, outcome, why
 
 
 def reopen_run(service: objects.Service, number: int) -> None:
-    """The run goes on, even if it had ended with the loss of a host."""
+    """Marks the run as active again, even if the loss of a host had ended it."""
     for run in service.runs:
         if run.number == number:
             run.finished_unix_ms, run.outcome, run.message = 0, objects.JobRun.OUTCOME_NONE, ""
 
 
 def forget_runs(service: objects.Service) -> None:
-    """Leaves those that go on, and the last ones that ended: as many as the job keeps."""
+    """Drops the oldest ended runs beyond the number that the job keeps."""
     ended = [run for run in service.runs if run.finished_unix_ms]
     for run in ended[: max(0, len(ended) - (service.spec.job.keep or KEEP_DEFAULT))]:
         service.runs.remove(run)
@@ -54,12 +54,12 @@ def last_run_succeeded(service: objects.Service) -> bool:
 
 
 def due(service: objects.Service) -> bool:
-    """Whether a job without a schedule has not begun its version yet."""
+    """Returns whether an unscheduled job has no run of its current version yet."""
     return not any(run.generation == service.generation for run in service.runs)
 
 
 def schedule_of(service: objects.Service) -> Cron | None:
-    """None where it cannot be read here: it was accepted where more time zones are known."""
+    """Returns the parsed schedule, or None if it was accepted by a host that knows more time zones than this one."""
     try:
         return parse(service.spec.schedule.cron, service.spec.schedule.time_zone)
     except CronError:
@@ -67,8 +67,7 @@ def schedule_of(service: objects.Service) -> Cron | None:
 
 
 def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = False) -> None:
-    """Deals with the moments of the schedule up to now: at most one run is begun, for the last of them, and none if
-    the job is `held`."""
+    """Advances the schedule to now. Starts at most one run, for the latest due time, and none if the job is `held`."""
     cron = schedule_of(service)
     if cron is None:
         return
@@ -90,7 +89,7 @@ def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = Fal
 
 
 def completed(task: objects.Task) -> bool:
-    """By itself: one that is told to stop may well end with 0, and has not done what it was to do."""
+    """Returns whether the task succeeded on its own. One that was told to stop may exit with 0 without being done."""
     # Leaders of release 0.1 do not set `interrupted`: they leave the message empty where the task had ended by itself.
     interrupted = task.interrupted if task.HasField("interrupted") else bool(task.desired_message)
     return succeeded(task) and not interrupted

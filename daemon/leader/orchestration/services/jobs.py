@@ -1,9 +1,9 @@
-"""Jobs: each slot of a run is to succeed once; what fails is tried again, and the run ends one way or the other. Pure.
+"""Plans jobs: each slot of a run must succeed once, failed tasks are retried, and every run gets an outcome. Pure.
 
-Invariants, of each run:
-- a slot has one task that is wanted, and another only when that one has ended, and not as it should;
+Invariants of each run:
+- a slot has one wanted task, and gets another only after that one has ended without success;
 - no more tasks are alive than the job's parallelism allows;
-- once it has ended no task of it is begun, and those that went on have been told to stop.
+- once the run has ended, no task of it is started, and those still running have been told to stop.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ONCE_KEPT_MS = 600_000  # a job of `fairway run` is removed so long after its en
 
 @dataclass
 class Run:
-    """One run with its tasks, oldest first."""
+    """Holds one run with its tasks, oldest first."""
 
     of: objects.JobRun
     tasks: list[objects.Task] = field(default_factory=list)
@@ -47,12 +47,12 @@ class Run:
         return self._by_slot.get(slot, [])
 
     def newest(self, slot: int) -> objects.Task | None:
-        """The slot's task that is wanted."""
+        """Returns the slot's newest wanted task."""
         return next((task for task in reversed(self.of_slot(slot)) if wanted(task)), None)
 
 
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
-    """All steps for one job that is not being removed."""
+    """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
     if service.spec.HasField("schedule"):
         job_runs.begin_scheduled(service, draft.now_unix_ms, is_rehearsal(draft.store) or _is_held(draft, service))
@@ -66,7 +66,7 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     by_run: dict[int, list[objects.Task]] = {}
     for task in sorted(draft.tasks_of(service.meta.id, planned), key=age_key):
         by_run.setdefault(task.run, []).append(task)
-    for task in by_run.pop(0, ()):  # of another kind of service, before
+    for task in by_run.pop(0, ()):  # from before the service became a job
         stop_task(draft, task, "replaced by a newer version")
     latest = service.run_count
     several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
@@ -83,7 +83,8 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
 
 
 def _is_held(draft: Draft, service: objects.Service) -> bool:
-    """Its last run was stopped for filling a disk. The schedule waits for a new version, or a run begun by hand."""
+    """Returns whether the last run was stopped for filling a disk, which suspends the schedule until a new version
+    or a manual run."""
     last = service.runs[-1] if service.runs else objects.JobRun()
     if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != service.generation:
         return False
@@ -134,7 +135,7 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
 
 
 def _is_about_to_report(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    """The task is lost, but its host answers: it is too early to let the run fail."""
+    """Returns whether the task is lost but its host responds, so that it is too early to fail the run."""
     return resumable(task) and (task.absence.reachable or nodes[task.node_id].state != objects.NODE_STATE_DOWN)
 
 
@@ -147,7 +148,7 @@ def _plan_slot(
     room: int,
     nodes: Mapping[str, objects.Node],
 ) -> int:
-    """Begins a task of the slot if it is its turn; how many more are alive now. `retry`: where its last has failed."""
+    """Starts the slot's next task if due; returns the change in live tasks. `retry` is set if the last one failed."""
     tasks, newest = run.of_slot(slot), run.newest(slot)
     if newest is not None and not ended(newest):
         node = nodes.get(newest.node_id)
@@ -177,7 +178,7 @@ def _plan_slot(
 def _slots(
     service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], done: Collection[int]
 ) -> Collection[int]:
-    """Of a job that follows hosts: those that may have a task now, and those where it is done."""
+    """Returns the run's slots. For a global job, these are the hosts that may have a task now or have completed one."""
     if follows_hosts(service.spec):
         return {*slots_of(service, nodes, run.tasks), *done}
     newer = run.of.wanted and run.of.generation != service.generation
@@ -185,7 +186,7 @@ def _slots(
 
 
 def _pattern(service: objects.Service, run: Run, slot: int) -> objects.Task | None:
-    """A task to be like, where the run is of an older version than the service is now: a run has one version."""
+    """Returns a task to copy if the run is of an older version than the service, since a run has only one version."""
     if run.of.generation == service.generation:
         return None
     candidates = run.of_slot(slot) if has_own_volumes(service.spec) else run.tasks
@@ -200,7 +201,7 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
 
 
 def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
-    """What has ended is history, but for the last run's, and goes with its run."""
+    """Stops the tasks of ended runs (the last run's ended ones stay wanted) and deletes history that is not kept."""
     kept = {run.number for run in service.runs}
     going = {run.number for run in job_runs.going(service)}
     counts: dict[tuple[int, int], int] = {}

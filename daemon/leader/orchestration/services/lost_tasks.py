@@ -1,12 +1,12 @@
-"""Lost tasks that may still be running: they are resumed if their host returns before they are replaced. Pure.
+"""Resumes lost tasks that may still be running, if their host returns before they are replaced. Pure.
 
-A task that runs when its host goes down is lost, and all planners treat it as ended. Its `absence` says what may
-still become of it:
-- While it is `resumable`, its host is not told to stop it (daemon/leader/distribution/host_state.py). That ends for good as
-  soon as another task of its slot has a host, or one of its volumes may have changed hands.
+A task that runs when its host goes down is lost, and all planners treat it as ended. Its `absence` records what may
+still happen to it:
+- While it is `resumable`, its host is not told to stop it (daemon/leader/distribution/host_state.py). That ends for
+  good as soon as another task of its slot has a host, or one of its volumes may have changed hosts.
 - A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
   in the meantime, it takes its place again, and the pending task of its slot is dropped.
-- While it is `reachable`, only the daemon of its host is away. It stays an endpoint, and gets new connections as long
+- While it is `reachable`, only its host's daemon is down. It stays an endpoint, and gets new connections as long
   as its service has no other ready task.
 - While it is `kept`, its slot is left out of all plans (daemon/state/disconnected.py). A drain of its host ends that.
 """
@@ -40,7 +40,7 @@ REPORT_WAIT_MS_MAX = 60_000  # from a host's return
 
 
 def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
-    """Of tasks of one service, before the rest is planned for it."""
+    """Updates or resumes the lost tasks of one service. Runs before the service's other steps."""
     for task in sorted((task for task in tasks if task.HasField("absence")), key=age_key):
         if draft.full:
             return
@@ -81,12 +81,12 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
 
 
 def _is_given_up(node: objects.Node) -> bool:
-    """By an operator's drain. One for maintenance or a shutdown expects the host back."""
+    """Returns whether an operator drains the host for good; a drain for maintenance or shutdown expects it back."""
     return node.availability == objects.AVAILABILITY_DRAINING and not comes_back(node)
 
 
 def _holds_volumes(draft: Draft, task: objects.Task) -> bool:
-    """Its host has all of them under claims that have not ended."""
+    """Returns whether the task's host still has all its volumes, under active claims."""
     for name in named_volumes(spec_of(task)):
         volume = volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
         if volume is None or volume.node_id != task.node_id:
@@ -101,7 +101,7 @@ def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
 
 
 def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> bool:
-    """Its service would still have it, and nothing has taken over from it."""
+    """Returns whether the service still needs the task and no other task has taken over from it."""
     rivals = filter(wanted, in_slot) if kept(task) else in_slot  # a failed rollout may have left newer ones
     if any(assigned(each) and age_key(each) > age_key(task) for each in rivals):
         return False
@@ -119,7 +119,7 @@ def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_sl
 
 
 def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
-    """Its host has said that it runs, or how it has ended."""
+    """Returns whether the host has reported that the task runs, or how it ended."""
     status = task.absence.reported
     if status.state in ENDED_STATES:
         return not status.end_unseen

@@ -1,4 +1,4 @@
-"""Taking services and apps away: tasks first, then what they held, then themselves. Pure."""
+"""Removes services and apps: first their tasks, then what they held, then the objects themselves. Pure."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ from proto import objects_pb2 as objects
 
 
 def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
-    """One step: stops its tasks; when none runs any more, deletes them, its leases and itself.
+    """Stops the service's tasks and, once none runs, deletes them, its leases and the service.
 
-    Tasks that were lost with a host do not hold it up: they stay, without a service, until the host is back
-    and has cleaned up, or is removed."""
+    Tasks lost with a host do not block this: they stay, without a service, until the host is back and has cleaned
+    up, or is removed.
+    """
     lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id), nodes)
     running = False
     tasks = draft.tasks_of(service.meta.id)
@@ -47,7 +48,7 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
 
 
 def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.Node]) -> None:
-    """The tasks of a service that is gone."""
+    """Stops and deletes the tasks of a service that no longer exists."""
     for task in draft.store.table(objects.Task).by("service", service_id):
         if draft.full:
             return
@@ -59,8 +60,8 @@ def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.No
 
 
 def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
-    """Those of them without a service, with their networks, when no volume of them is being removed any more. Returns
-    the empty ones that have to stay."""
+    """Deletes those of these apps that have no service, with their networks, once none of their volumes is being
+    removed. Returns the empty apps that have to stay."""
     used = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
     staying = set()
     for key in sorted(apps):
@@ -95,12 +96,12 @@ def _remove_network(draft: Draft, network: objects.Network) -> None:
 
 
 def _stays(draft: Draft, volume: objects.Volume) -> bool:
-    """Whether a volume is being removed still (removal.py)."""
+    """Returns whether the volume is still being removed (see `remove_volumes`)."""
     return volume.removing and draft.get(objects.Volume, volume.meta.id) is not None
 
 
 def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bool:
-    """Whether a network of the app, or a volume that is being removed, is in use elsewhere."""
+    """Returns whether another app uses a network of this app, or one of its volumes that is being removed."""
     networks = draft.store.table(objects.Network).by("app", app)
     volumes = draft.store.table(objects.Volume).by("app", app)
     return any(network.meta.id in used for network in networks) or any(
@@ -109,8 +110,8 @@ def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bo
 
 
 def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
-    """Networks of these apps that no service names, nor goes back to should its rollout fail, and that no task is on
-    any more. Returns the apps with one that only tasks or other apps keep."""
+    """Deletes the networks of these apps that no task is on and no service names, or would name after a failed
+    rollout. Returns the apps with a network that only tasks or other apps keep."""
     staying = set()
     for key in sorted(apps):
         if draft.full:
@@ -125,7 +126,7 @@ def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
     """Returns whether an unused network has to stay for now."""
 
     def latest(service: objects.Service) -> objects.Service | None:
-        return draft.get(objects.Service, service.meta.id)  # it may have gone back in this very pass
+        return draft.get(objects.Service, service.meta.id)  # it may have been rolled back in this pass
 
     unnamed = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)}
     has_services = stays = False
@@ -150,12 +151,12 @@ def _networks(task: objects.Task) -> Iterable[str]:
 
 
 def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
-    """What the service is, and may be soon without anybody's word."""
+    """Returns the service's spec and those that an automatic rollback may restore."""
     return [service.spec, *(revision.spec for revision in service.revisions if tracked(service))]
 
 
 def _own(spec: objects.ServiceSpec) -> list[str]:
-    """The networks of its own app that the service is in."""
+    """Returns the service's networks that belong to its own app."""
     return [name for name in spec.networks if name not in spec.external_networks]
 
 
@@ -168,8 +169,8 @@ def _over(draft: Draft, task: objects.Task) -> bool:
     return ended(latest) and gone(latest)
 
 
-# Volumes that are to be removed with their data: when nobody has one any more, its host deletes the data and says so,
-# and then the volume is forgotten.
+# Volumes that are removed with their data: once nothing uses one, its host deletes the data and reports that,
+# and then the volume is deleted from the store.
 #
 # A host that is down does it when it is back. Until then the volume keeps its name, and its app is there.
 
@@ -178,7 +179,7 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 
 def remove_volumes(draft: Draft) -> None:
-    """One step of it for all volumes; that the data is gone is reported (daemon/leader/reports/plan.py)."""
+    """Advances the removal of all marked volumes. Hosts report deleted data (daemon/leader/reports/plan.py)."""
     marked = (each.meta.id for each in draft.store.table(objects.Volume).by("removing", True))
     removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
     if not removing:
@@ -199,7 +200,7 @@ def remove_volumes(draft: Draft) -> None:
             if not volume.discard:
                 draft.edit(volume).discard = True
         elif not any(other != name and _template(other) == name for other in names):
-            draft.delete(volume)  # what slots had of it is gone, so the name is free for a new one
+            draft.delete(volume)  # its per-slot volumes are gone, so the name is free for a new one
 
     for volume in removing:
         if draft.full:
@@ -208,7 +209,7 @@ def remove_volumes(draft: Draft) -> None:
 
 
 def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
-    """Names of volumes that services and tasks of these apps have, and ids of those that any have of other apps."""
+    """Returns the names of the volumes that these apps' services and tasks use, and the ids of all used as external."""
     used: set[Name] = set()
     external: set[str] = set()
     table, tasks = draft.store.table(objects.Service), draft.store.table(objects.Task)
@@ -235,6 +236,6 @@ def _name(volume: objects.Volume) -> Name:
 
 
 def _template(name: Name) -> Name:
-    """The volume that a slot's own one was made after: `data` of `data.2`."""
+    """Returns the name of the template of a per-slot volume: `data` for `data.2`."""
     tenant, app, own = name
     return tenant, app, own.rpartition(".")[0]

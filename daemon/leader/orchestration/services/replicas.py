@@ -1,20 +1,19 @@
-"""The slots of one service: fill, replace what ended, update, and move away from draining hosts. Pure.
+"""Plans the slots of one service: fills them, replaces ended tasks, updates, and moves off draining hosts. Pure.
 
-Invariants, for each slot from 1 to replicas (of a global service: for each host that is to have a task):
-- one task is wanted; two while the newer one replaces the older (surge), and then the older is told to stop
-  only when the newer has settled, that is: is ready and has been for a moment;
-- a service that keeps data in a volume is replaced one after the other instead (stop first): its tasks are
-  tied to one host, and two of them must not use the volume at once;
-- an update takes as many slots with a ready task at a time as the service says (one where it says nothing); a new
-  task that fails halts it, or what the service says of failures happens; while it does not go on, what fails of
-  the old tasks is replaced by the old version;
-- nothing is replaced until what the new version depends on has succeeded in its present version;
-- of a blue/green change both versions have all their slots until traffic has gone over and a while has passed;
-- a task that shares namespaces goes with the task that it shares them with (companions.py);
-- a slot whose task is kept on a host that is cut off does not count, and is updated when that host is back;
-- a drain moves a bounded number of a service's tasks at once, by the same surge, and so does a host that no longer
-  fits the service's constraints while another one does; where a task must stop first, as
-  far as the service's disruption budget allows (daemon/state/budget.py).
+Invariants, for each slot from 1 to replicas (for a global service: for each host that should have a task):
+- one task is wanted, or two while the newer replaces the older (surge); the older is told to stop only when the
+  newer has settled, that is, has been ready for a moment;
+- a service that keeps data in a volume stops the old task first instead: its tasks are tied to one host, and two of
+  them must not use the volume at once;
+- an update replaces as many ready tasks at a time as the service sets (default one); a new task that fails halts it,
+  or triggers the service's failure action; while it is halted, failed old tasks are replaced by the old version;
+- nothing is replaced until the new version's dependencies have succeeded in their current version;
+- in a blue/green change both versions keep all their slots until a while after traffic has switched;
+- a task that shares namespaces follows the task that owns them (companions.py);
+- a slot whose task is kept on a disconnected host does not count, and is updated when that host is back;
+- a drain moves a bounded number of a service's tasks at once, by the same surge; so do tasks whose host no longer
+  meets the constraints while another does. Tasks that must stop first move only as far as the service's disruption
+  budget allows (daemon/state/budget.py).
 """
 
 from __future__ import annotations
@@ -89,7 +88,7 @@ IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches t
 
 @dataclass
 class Slots:
-    """A service with its wanted tasks by slot, oldest first."""
+    """Holds a service with its wanted tasks by slot, oldest first."""
 
     service: objects.Service
     tasks: list[objects.Task]
@@ -102,19 +101,19 @@ class Slots:
     kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
     has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
-    misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that is to move -> why, in words
+    misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: Sorted[Serving] = field(default_factory=Sorted)  # its calm slots are in none of the above
+    rest: Sorted[Serving] = field(default_factory=Sorted)  # its clean slots are in none of the above
     clean_fresh: int = 0  # of those, with the newest version
 
     @property
     def both_sides(self) -> bool:
-        """Traffic has not gone over to the new tasks yet: the old ones must all be there."""
+        """Returns whether traffic has yet to switch to the new tasks, so that all old ones must stay."""
         return self.service.HasField("traffic") and not self.service.traffic.switched
 
     @property
     def stands_still(self) -> bool:
-        """The new version is not about to take over: an old task that ends is followed by another old one."""
+        """Returns whether the update is stalled, so that an old task that ends is replaced by the old version."""
         return self.halted or self.course.stopped or self.both_sides or self.held_back
 
     @property
@@ -122,20 +121,20 @@ class Slots:
         return self.course.config.order == objects.UPDATE_ORDER_STOP_FIRST
 
     def must_empty(self, slot: int) -> bool:
-        """The new version stops first, and a task of the slot has not ended: not always its newest one, which may be
-        left from an update that never finished."""
+        """Returns whether the update is stop-first and a task of the slot has not ended. That need not be the newest
+        task, which may be left from an unfinished update."""
         running = any(assigned(task) and not ended(task) for task in self.wanted[slot])
         return self.stop_first and (running or slot in self.stopping)
 
     @property
     def at_limit(self) -> bool:
-        """No further slot is to have the new version as yet."""
+        """Returns whether no further slot may get the new version for now."""
         fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
         return self.stands_still or self.clean_fresh + sum(fresh) >= self.course.limit
 
     @cached_property
     def clean_pattern(self) -> list[objects.Task]:
-        """The oldest task of an older version in a calm slot, if there is one."""
+        """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
         old = (each.task for each in self.rest.calm.values() if each.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
 
@@ -146,9 +145,9 @@ class Slots:
 def plan_service(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
 ) -> None:
-    """All steps for one service that is not being removed. `only`: these slots, as steady_state.py allows."""
+    """Plans one service that is not being removed. `only` limits it to these slots, as steady_state.py allows."""
     rest = sort_replicas(draft, service, nodes) if only is None else None
-    planned = only if rest is None else rest.others  # which grows with each slot that is stirred
+    planned = only if rest is None else rest.others  # which grows with each slot that is marked dirty
     lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
     follow_owners(draft, service, planned)
     _follow_zones(draft, service, planned)
@@ -199,7 +198,7 @@ def plan_service(
 
 
 def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:
-    """A task whose slot belongs to another zone now no longer fits its host, and moves like any such task."""
+    """Updates the zone of tasks whose slot has changed zones. They then no longer fit their hosts, and so move."""
     for task in draft.tasks_of(service.meta.id, only):
         zone = zone_of_slot(service.spec, task.slot)
         if task.zone != zone and wanted(task) and task.slot <= service.spec.replicas and not draft.full:
@@ -216,7 +215,7 @@ def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest
 
 
 def _mark_dirty(draft: Draft, slots: Slots, calm: list[int]) -> None:
-    """These slots are planned after all."""
+    """Adds these clean slots to those that are planned."""
     slots.clean_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
     slots.rest.mark_dirty(calm)
     _take_in(draft, slots, draft.tasks_of(slots.service.meta.id, calm))
@@ -249,7 +248,7 @@ def _take_in(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -
 
 
 def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
-    """Brings one slot to one wanted task that lives, or to two while a surge goes on."""
+    """Brings one slot to one live wanted task, or to two during a surge."""
     wanted_here = slots.wanted.get(slot, [])
     if not wanted_here:
         if slots.stop_first and slot in slots.stopping:
@@ -273,14 +272,14 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
 
 
 def _left_by(slots: Slots, slot: int) -> str:
-    """Whose volumes without a name the slot's next task may take over."""
+    """Returns the id of the task whose anonymous volumes the slot's next task may inherit."""
     before = slots.keepers.get(slot)
     return (before.inherits or before.meta.id) if before is not None and before.status.keeps_data else ""
 
 
 def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
-    """The tasks that the newest is to replace, without those that have ended. While the update is halted the
-    last that ended of the old version is followed by another of it: the new one cannot take over."""
+    """Returns the live tasks that the newest is to replace, and retires the ended ones. While the update is stalled,
+    the last ended task of the old version gets a successor of that version, since the new one cannot take over."""
     live = [task for task in older if not ended(task)]
     over = [task for task in older if ended(task)]
     if over and not live and slots.stands_still and not slots.current(over[-1]):
@@ -292,9 +291,9 @@ def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[obje
 
 
 def _follow(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
-    """What comes after a task that has ended: its successor, or itself where its slot is done."""
+    """Returns the successor of an ended task, or the task itself if it is not restarted."""
     if not slots.current(over) and not slots.at_limit and not slots.must_empty(slot):
-        # The new version's turn: it owes nothing to the failures of the old one.
+        # The new version takes over, without the restart back-off of the old one.
         stop_task(draft, over, "replaced by a newer version")
         return create_task(draft, slots.service, slot, inherits=_left_by(slots, slot))
     restart = restart_plan.after_end(over, draft.now_unix_ms)
@@ -320,7 +319,7 @@ def _finish_surge(
     older: Sequence[objects.Task],
     nodes: Mapping[str, objects.Node],
 ) -> list[objects.Task]:
-    """Stops what `newest` has replaced, or `newest` where it is not needed any more; the tasks that stay."""
+    """Stops the tasks that `newest` has replaced, or `newest` if it is no longer needed. Returns those that stay."""
     if slots.both_sides and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
@@ -335,14 +334,14 @@ def _finish_surge(
     for task in older:
         needed = _leaves(slots, task, nodes) or moves(newest) or goes_over(draft, task)
         if task.generation == newest.generation and serving(task) and not needed:
-            # Those on hosts that drain go with it: the next one would be made in their place, and be no more needed.
+            # Stop those on draining hosts too, or they would get another replacement that is just as needless.
             needless = [newest, *(other for other in older if _leaves(slots, other, nodes))]
             for other in needless:
                 stop_task(draft, other, "not needed: the task that it was to replace may stay")
             return [other for other in older if other not in needless]
     stay = []
     for task in older:
-        # What serves nobody may hold what the new task needs; a volume or a port must be let go of first.
+        # A task that is not serving may hold what the new task needs; a volume or a port must be released first.
         holds = _stops_first(slots, task, _leaves(slots, task, nodes) or moves(newest)) or _holds_port(
             task, newest, nodes
         )
@@ -358,7 +357,7 @@ def _finish_surge(
 def _kept(
     draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
-    """The older tasks of a blue/green change that has switched, which stay for a while."""
+    """Returns the old tasks that stay for a while after a blue/green switch."""
     until = slots.kept_until_unix_ms
     if until is None or until <= draft.now_unix_ms:
         return []
@@ -368,7 +367,7 @@ def _kept(
 
 
 def _pattern(slots: Slots, slot: int) -> objects.Task | None:
-    """What a slot that had no task begins with: the old version, while the new one is not to go further."""
+    """Returns the old-version task to copy into an empty slot while the new version may not spread, else None."""
     spec = slots.service.spec
     # A task of a version that is held back would leave the slot empty.
     last = slots.keepers.get(slot) if slots.held_back else None
@@ -380,7 +379,7 @@ def _pattern(slots: Slots, slot: int) -> objects.Task | None:
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
-    """Begins to replace tasks of older versions, within the bounds named above. `closed`: see `closed_slots`."""
+    """Starts replacing outdated tasks, within the limits in the module docstring. `closed`: see `closed_slots`."""
     if slots.held_back:
         return
     _mark_next_to_update_dirty(draft, slots, closed)
@@ -421,7 +420,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
-    """As many calm slots as one pass can update, and those that it would name or pass over."""
+    """Marks dirty as many clean slots as one pass can update, plus those that it would report or skip."""
     service, calm = slots.service, slots.rest.calm
     if slots.clean_fresh == len(calm):
         return
@@ -437,20 +436,20 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
 
 
 def _leaves_a_gap(slots: Slots, slot: int) -> bool:
-    """Whether updating the slot stops a task before the next one has a host."""
+    """Returns whether updating the slot stops a task before the next one has a host."""
     old = slots.wanted[slot][-1]
     return slots.must_empty(slot) or (assigned(old) and not ended(old) and _stops_first(slots, old))
 
 
 def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
-    """Whether updating the slot counts against `parallelism`."""
+    """Returns whether updating the slot counts against `parallelism`."""
     return any(map(serving, slots.wanted[slot] if slots.stop_first else slots.wanted[slot][-1:]))
 
 
 def _counts(
     draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, passed_over: Set[int]
 ) -> Counts:
-    back = bool(slots.service.rollout.back_to)  # to tasks that have been relied on before
+    back = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
     ready = slots.clean_fresh + sum(
         slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (back and serving(task)))
@@ -473,8 +472,7 @@ def _counts(
 
 
 def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> None:
-    """Begins to move tasks off draining hosts. Tasks that are tied to the host by a volume are left to
-    daemon/leader/orchestration/services/drain.py, which stops them last."""
+    """Starts moving tasks off draining hosts. Tasks tied to the host by a volume are left to drain.py."""
     if named_volumes(slots.service.spec) or shares(slots.service.spec):
         return
     split = slots.service.traffic.generation  # the older side of a blue/green change is not on the move
@@ -502,15 +500,14 @@ def _replace(
     why: str,
     leaves: bool = False,
 ) -> None:
-    """Makes the task that is to take over from `old`, and stops `old` at once where it may go first. `leaves`: the new
-    one will be on another host."""
+    """Creates the replacement for `old`, and stops `old` if it may go first. `leaves`: it moves to another host."""
     if like is None and not slots.current(old) and slots.must_empty(slot):
         for task in slots.wanted.pop(slot):  # the next one is made when these have ended
             stop_task(draft, task, why)
         slots.gaps.add(slot)
         return
     fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _left_by(slots, slot))
-    piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or is to
+    piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or will
     if _stops_first(slots, old, leaves) or not assigned(old) or ended(old) or piled_up:
         stop_task(draft, old, why)
         slots.wanted[slot] = [*slots.wanted[slot][:-1], fresh]
@@ -519,22 +516,21 @@ def _replace(
 
 
 def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
-    """The old task keeps data, or is to be the only one of its slot, and must end before the new one starts. Not while
-    the new image is unknown: then the new one could not start anyway."""
+    """Returns whether the old task must end before the new one starts, because it keeps data or must be alone in its
+    slot. False while the new image is unknown, since the new task could not start anyway."""
     alone = stops_first(spec_of(old)) or slots.service.spec.HasField("stateful")
     return (alone or (not leaves and _hands_over(slots, old))) and bool(slots.service.image_digest)
 
 
 def _hands_over(slots: Slots, old: objects.Task) -> bool:
-    """Data that are tied to a host only while the task is there are to be the next one's, unless the service says that
-    this one starts first."""
+    """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
     said = slots.course.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
     return not said and has_local_data(old)
 
 
 def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:
-    """The old task is to stop before the new one starts, and its host is still fetching the new one's image: the old
-    one serves meanwhile. Not for ever, since the host may lack the room; and not on the way back, which is urgent."""
+    """Returns whether a stop-first task should keep serving while its host fetches the new image. The wait is
+    limited, since the host may lack the space, and is skipped in a rollback, which is urgent."""
     service = slots.service
     stop_first = slots.stop_first or _stops_first(slots, old)
     if not stop_first or not serving(old) or not tracked(service) or service.rollout.back_to:
@@ -547,14 +543,14 @@ def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:
 
 
 def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    """No host has the port free that both publish in mode host, and the old one's would take the new task."""
+    """Returns whether the new task waits for a host-mode port that stopping the old task would free."""
     if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
         return False
     return any(clash(one, other) for one in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
 
 
 def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    """No host has the devices left that the new task asks for, and the old one's would have them without it."""
+    """Returns whether the new task waits for devices that stopping the old task would free."""
     node = nodes.get(old.node_id)
     if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _draining(old, nodes):
         return False
@@ -580,7 +576,7 @@ def _draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
 
 
 def _failed(task: objects.Task) -> bool:
-    """It did not run as it was to, by itself: not with its host."""
+    """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
     return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # else it is kept

@@ -1,7 +1,7 @@
-"""Earlier versions of a service: kept at each change that needs new tasks, and gone back to. Pure.
+"""Keeps a revision of a service at each change that needs new tasks, and rolls back to revisions. Pure.
 
-A way back is a change like any other: it counts the generation up, and tasks that still run as that version did are
-taken over by it (daemon/leader/orchestration/services/rollout.py).
+A rollback is an ordinary change: it increments the generation and adopts the tasks that still run that version
+(rollout.py).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Rollout = objects.Rollout
 
 @dataclass
 class Collected:
-    """Changes that are made together or, where one of them is refused, not at all."""
+    """Collects changes that are applied together, or not at all if one is refused."""
 
     created: list[Message] = field(default_factory=list)
     updated: list[Message] = field(default_factory=list)
@@ -66,8 +66,8 @@ def start_rollout(
     back_to: int = 0,
     together: int = 1,
 ) -> None:
-    """`after`, whose spec is the new one, as it is when its tasks begin to be replaced. Changes it in place.
-    `together`: how many services the transaction may change so, which share the room for earlier versions."""
+    """Starts a rollout on `after`, which has the new spec, in place. `together`: the number of services that the
+    transaction may change this way, which share the size budget for revisions."""
     after.generation = before.generation + 1
     keep_revision(before, after, min(REVISIONS_BYTES_MAX, REVISIONS_TOGETHER_BYTES_MAX // max(together, 1)))
     after.rollout.CopyFrom(
@@ -84,7 +84,7 @@ def start_rollout(
 
 
 def rollback_config(before: objects.Service, after: objects.Service) -> objects.UpdateConfig:
-    """How a way back goes: as the version says that is left, or else the one that is gone back to."""
+    """Returns the rollback settings of the version being left, or else those of the target version."""
     for service in (before, after):
         if service.spec.HasField("rollback"):
             return service.spec.rollback
@@ -92,7 +92,7 @@ def rollback_config(before: objects.Service, after: objects.Service) -> objects.
 
 
 def keep_revision(before: objects.Service, after: objects.Service, bytes_max: int = REVISIONS_BYTES_MAX) -> None:
-    """Notes in `after` what the service was; the oldest versions make room."""
+    """Records `before` as a revision in `after`, dropping the oldest revisions to make room."""
     known = before.rollout if before.rollout.generation == before.generation else Rollout()
     after.revisions.add(
         generation=before.generation,
@@ -113,7 +113,7 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
 
 
 def find_revision(service: objects.Service, number: int = 0) -> objects.Revision:
-    """The revision of this number, or the last that worked and is not what the service is. Raises Refused."""
+    """Returns the revision with this number, or else the last good one that differs from now. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if number:
         for revision in service.revisions:
@@ -129,7 +129,7 @@ def find_revision(service: objects.Service, number: int = 0) -> objects.Revision
 
 
 def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -> bool:
-    """Whether tasks of a revision, or a task, are what the service's new tasks would be."""
+    """Returns whether the task, or the tasks of the revision, match what the service would create now."""
     spec = spec_of_slot(service.spec, one.slot) if isinstance(one, objects.Task) else service.spec
     return one.image_digest == service.image_digest and as_tasks_see(spec_of_any(one)) == as_tasks_see(spec)
 
@@ -137,9 +137,9 @@ def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -
 def plan_revert(
     store: Store, leases: LeasePool, service: objects.Service, revision: objects.Revision, now_unix_ms: int, why: str
 ) -> tuple[objects.Service, Collected]:
-    """The service on its way back, and all changes that this takes. The number of tasks stays what it is now,
-    how it follows the load, and the service's labels. Raises Refused where what the revision used has another holder,
-    or is gone."""
+    """Returns the rolled-back service and all changes that the rollback needs. The replica count, autoscaling and
+    the service's labels stay as they are. Raises Refused if something that the revision used is gone or has another
+    holder."""
     after = objects.Service()
     after.CopyFrom(service)
     after.spec.CopyFrom(revision.spec)
@@ -149,7 +149,7 @@ def plan_revert(
         if service.spec.HasField(name):
             getattr(after.spec, name).CopyFrom(getattr(service.spec, name))
     _keep_routes(service.spec, after.spec)
-    after.spec.ClearField("export")  # as with routes: none that was ended comes back
+    after.spec.ClearField("export")  # as with routes, a removed export does not come back
     if service.spec.HasField("export"):
         after.spec.export.CopyFrom(service.spec.export)
     check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
@@ -173,7 +173,7 @@ def plan_revert(
 
 
 def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
-    """No open route or expired certificate comes back. Only port and protocol belong to the earlier tasks."""
+    """Keeps the current routes, so no open route or expired certificate returns. Only port and protocol roll back."""
     was = Http()
     was.CopyFrom(earlier.http)
     earlier.ClearField("http")
@@ -187,7 +187,7 @@ def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> 
 
 
 def _missing_parts(store: Store, service: objects.Service) -> list[str]:
-    """What its spec names and the store lacks, in words."""
+    """Returns descriptions of the networks, volumes and files that the spec names and the store lacks."""
     place = (store, service.meta.tenant, service.app, service.spec)
     return [
         *(f"network {name}" for name in service.spec.networks if network_of(*place, name) is None),

@@ -1,8 +1,8 @@
-"""A rollout from its first step, which takes over the tasks that are right already, to its end or its failure. Pure.
+"""Drives a rollout from its first step, which adopts the tasks that already match, to its end or failure. Pure.
 
-A version may be what an earlier one was (a rollback, or an older file deployed again). Tasks of that earlier one which
-still run are then tasks of the new one: only their generation is written anew. So a rollback in the midst of an update
-replaces what had been replaced and no more, and one after a blue/green switch finds all its tasks ready.
+A version may equal an earlier one (a rollback, or an older file deployed again). Running tasks of the earlier
+version are then adopted: only their generation is updated. So a rollback in the middle of an update replaces only
+what had been replaced, and one after a blue/green switch finds all its tasks ready.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from spec.rollout import MILLION
 
 
 def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
-    """The service as it is then; the same where nothing begins. Who got traffic before goes on to get it."""
+    """Begins a pending rollout, if any, and returns the updated service. Tasks that got traffic keep getting it."""
     if service.rollout.generation != service.generation or service.rollout.begun:
         return service
     tasks = [task for task in draft.tasks_of(service.meta.id) if wanted(task)]
@@ -41,7 +41,7 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
         else:
             (present if task.generation == service.generation else older).append(task)
     for task in older:
-        if task.meta.id in outside:  # one side of a blue/green change that something else has overtaken
+        if task.meta.id in outside:  # the idle side of a superseded blue/green change
             stop_task(draft, task, "its version is not wanted any more")
     started = draft.edit(service)
     started.rollout.begun = True
@@ -61,7 +61,7 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
 
 
 def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
-    """`same_tasks`, worked out once for all tasks that are alike."""
+    """Returns `same_tasks` for this service, cached for tasks that are alike."""
     known: dict[tuple[object, ...], bool] = {}
     by_slot = has_own_volumes(service.spec)
 
@@ -76,8 +76,8 @@ def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
 
 
 def waits_for_others(draft: Draft, service: objects.Service) -> bool:
-    """Whether a rollout that goes on may not begin yet, since the new version depends on others; its message says on
-    which. `service` is the draft's own."""
+    """Returns whether the rollout must wait for services that the new version depends on, and names them in its
+    message. `service` must be the draft's editable copy."""
     rollout = service.rollout
     if rollout.released or rollout.back_to:
         return False
@@ -85,13 +85,13 @@ def waits_for_others(draft: Draft, service: objects.Service) -> bool:
     if rollout.state == objects.Rollout.STATE_GOING:
         rollout.message = held or ""
     rollout.released = held is None and bool(service.spec.depends_on)
-    # Where nothing of any version has run, there is none that goes on: tasks of the new one wait in their slots.
+    # If no version has ever run, there is none to keep running: tasks of the new one wait in their slots.
     return held is not None and bool(begun_versions(draft.tasks_of(service.meta.id)))
 
 
-# The course of a rollout: how many tasks at once, how far, when it goes on, fails, switches and is done.
+# The progress of a rollout: how many tasks at once, how far, and when it continues, fails, switches and is done.
 #
-# All that it remembers is in `Service.rollout`, so whichever host leads goes on where the last one stopped. A failure
+# All its state is in `Service.rollout`, so a new leader continues where the last one stopped. A failure
 # of a new task counts from the first pass of the rollout until it is done; `settled_unix_ms` is the time from which
 # delays, steps and the monitoring at the end are counted.
 
@@ -103,33 +103,33 @@ _ONE_BY_ONE = objects.UpdateConfig(parallelism=1)
 
 @dataclass(frozen=True)
 class RolloutLimits:
-    """What the rollout of a service with so many slots allows."""
+    """Holds the limits on a rollout, for a given number of slots."""
 
     config: objects.UpdateConfig
     at_once: int  # slots whose ready task is being replaced
-    limit: int  # slots that may have a task of the newest version as yet
-    stopped: bool  # nothing is begun
+    limit: int  # slots that may have a task of the newest version so far
+    stopped: bool  # no replacement may start
 
     @property
     def decides_failures(self) -> bool:
-        """A new task that fails is counted, and does not merely halt the rollout until it is up again."""
+        """Returns whether failed new tasks count toward a failure action, rather than pause the rollout until up."""
         return self.config.failure_action != objects.FAILURE_ACTION_UNSPECIFIED
 
 
 @dataclass(frozen=True)
 class Counts:
-    """How far a rollout is, in slots."""
+    """Counts the progress of a rollout, in slots."""
 
     slots: int
     fresh: int  # whose newest task is of the newest version
     outdated: int
-    unsettled: int  # fresh ones that are on their way
+    unsettled: int  # fresh ones that have not settled yet
     replacing: int  # fresh ones that have an older task still
     all_ready: bool  # every slot is fresh and may be relied on
 
 
 def tracked(service: objects.Service) -> bool:
-    """Its tasks are being replaced, or are to be."""
+    """Returns whether the service has an unfinished rollout, including a paused or failed one."""
     rollout = service.rollout
     return rollout.generation == service.generation and rollout.state not in (
         Rollout.STATE_UNSPECIFIED,
@@ -138,7 +138,7 @@ def tracked(service: objects.Service) -> bool:
 
 
 def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimits:
-    """As the service's settings and the state of its rollout have it."""
+    """Returns the limits that follow from the service's settings and the state of its rollout."""
     rollout = service.rollout
     if rollout.generation == service.generation and rollout.back_to:
         config = rollout.config if rollout.HasField("config") else _ONE_BY_ONE
@@ -162,8 +162,8 @@ def _limit(service: objects.Service, slot_count: int) -> int:
 def handle_failures(
     draft: Draft, service: objects.Service, course: RolloutLimits, slots: int, failed: Iterable[objects.Task]
 ) -> bool:
-    """Notes new tasks that failed and does what is to be done about it. True where the service is on its way back
-    now: what was observed of it is not true any more."""
+    """Records failed new tasks and applies the failure action. Returns True if that started a rollback, which makes
+    the caller's view of the service stale."""
     if not tracked(service) or course.stopped or not course.decides_failures:
         return False
     found = {task.slot: task for task in failed}
@@ -193,7 +193,7 @@ def handle_failures(
 
 
 def tell_waiting(draft: Draft, service: objects.Service, hosts: Sequence[str]) -> None:
-    """Has the rollout say on which hosts it keeps old tasks because they accept no new ones."""
+    """Sets the rollout's message to name a host that keeps an old task because it accepts no new ones."""
     words = f"waits until {hosts[0]} accepts tasks" if hosts else ""
     rollout = service.rollout
     if tracked(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
@@ -201,7 +201,7 @@ def tell_waiting(draft: Draft, service: objects.Service, hosts: Sequence[str]) -
 
 
 def advance(draft: Draft, service: objects.Service, course: RolloutLimits, counts: Counts) -> bool:
-    """Takes the rollout's state further; whether more tasks may be replaced now."""
+    """Advances the rollout's state. Returns whether more tasks may be replaced now."""
     if not tracked(service):
         return not course.stopped
     rollout, now = service.rollout, draft.now_unix_ms
@@ -230,14 +230,14 @@ def advance(draft: Draft, service: objects.Service, course: RolloutLimits, count
 
 
 def end_split(draft: Draft, service: objects.Service, older: int) -> None:
-    """Traffic is for every ready task again when the side that is out of use is gone."""
+    """Ends the traffic split once the unused side is gone, so that every ready task gets traffic again."""
     until = kept_until_unix_ms(service) if service.HasField("traffic") else None
     if until is not None and not older:
         draft.edit(service).ClearField("traffic")
 
 
 def _next_step(draft: Draft, service: objects.Service, counts: Counts) -> bool:
-    """Whether a canary's step, if it is at one, lets more tasks be replaced."""
+    """Advances through the canary steps that are complete. Returns whether more tasks may be replaced."""
     rollout, steps = service.rollout, service.spec.rollout.steps
     while counts.fresh >= _limit(service, counts.slots):
         step = steps[rollout.step]
@@ -254,11 +254,11 @@ def _next_step(draft: Draft, service: objects.Service, counts: Counts) -> bool:
         if not _after(draft, service, step.wait_ms):
             return False
         if service.spec.rollout.HasField("check") and rollout.check_state != objects.CHECK_STATE_GOOD:
-            return False  # until its new tasks say that they are well; canary.py
+            return False  # until the new tasks pass the metric check; see canary.py
         service = draft.edit(service)
         rollout = service.rollout
         rollout.step += 1
-    if rollout.state == Rollout.STATE_WAITING:  # the share of more slots is more
+    if rollout.state == Rollout.STATE_WAITING:  # after scaling up, the step's share covers more slots
         draft.edit(service).rollout.state = Rollout.STATE_GOING
     return True
 

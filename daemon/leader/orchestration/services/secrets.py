@@ -1,4 +1,4 @@
-"""Versions of secrets and configs: who uses them, and which are of no use any more. Pure."""
+"""Finds the versions of secrets and configs, and removes those that nothing uses. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from spec.http.files import all_files
 
 
 def versions_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[objects.TaskFile]:
-    """All that there are, oldest first."""
+    """Returns all versions of the file, oldest first."""
     return sorted(store.table(objects.TaskFile).by("name", (tenant, kind, name)), key=lambda file: file.version)
 
 
@@ -24,13 +24,13 @@ def newest_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name:
 
 
 def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
-    """What a spec refers to and the cluster has no more, in words."""
+    """Returns descriptions of the files that the spec refers to and the cluster no longer has."""
     return [words_of(mount) for mount in all_files(spec) if store.get(objects.TaskFile, mount.file_id) is None]
 
 
 def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
-    """Of these, the versions that no service is or could go back to, and no task runs with: of an app's own all of
-    them, of an operator's those that a newer one has replaced. Returns those that only tasks keep."""
+    """Deletes those of these versions that no task mounts and no service uses or could roll back to: any that belong
+    to an app, but an operator's only once superseded. Returns those that only tasks still keep."""
     store, staying = draft.store, set[str]()
     changed = cache(lambda: {one for each in draft.changed(objects.Service).values() if each for one in files_of(each)})
 
@@ -53,7 +53,7 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 
 
 def files_of(service: objects.Service) -> set[str]:
-    """Ids of the versions that it has, or could go back to."""
+    """Returns the ids of the file versions that the service uses or could roll back to."""
     return _ids(all_files(service.spec)).union(*(_ids(each.spec.container.files) for each in service.revisions))
 
 

@@ -1,8 +1,8 @@
-"""When a service, or a slot of it, can be left out of a pass. Pure.
+"""Decides when a pass can skip a service, or a slot of it. Pure.
 
-A slot is at rest when only a change to its own tasks, to their hosts or to its service can give the planner work there,
-and when nothing that is planned for other slots depends on it. A new reason to plan a slot must be added here; the
-tests compare every pass with a full one, and so show a reason that is missing.
+A slot is steady when only a change to its own tasks, their hosts or its service can give the planner work there, and
+nothing planned for other slots depends on it. A new reason to plan a slot must be added here; the tests compare
+every pass with a full one, and so reveal a missing reason.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from proto import objects_pb2 as objects
 
 @dataclass(frozen=True)
 class PendingWork:
-    """Of a service after a pass. `slots`: those that are not at rest; None: it must be planned as a whole."""
+    """Holds a service's work after a pass. `slots`: those that are not steady; None means the whole service."""
 
     slots: frozenset[int] | None
     wake_at_unix_ms: int | None = None
@@ -32,12 +32,12 @@ class PendingWork:
 
 
 def has_separate_slots(service: objects.Service | None) -> bool:
-    """Nothing about the service itself, such as a rollout, ties its slots together."""
+    """Returns whether the slots can be planned independently: nothing, such as a rollout, ties them together."""
     return service is not None and not (_is_busy(service) or is_job(service.spec) or is_ordered(service.spec))
 
 
 def by_slots(draft: Draft, service: objects.Service | None, slots: Collection[int]) -> bool:
-    """Whether planning these slots is as good as planning the service, if all others are at rest."""
+    """Returns whether planning these slots equals planning the whole service, provided all others are steady."""
     if service is None or not has_separate_slots(service):
         return False
     return all(task.generation == service.generation for task in draft.tasks_of(service.meta.id, slots) if wanted(task))
@@ -50,7 +50,7 @@ def pending_work_of(
     nodes: Mapping[str, objects.Node],
     wake_at_unix_ms: int | None,
 ) -> PendingWork:
-    """Of a service whose `slots` have just been planned."""
+    """Returns the remaining work of a service whose `slots` have just been planned."""
     service = draft.get(objects.Service, service_id)
     if service is None:
         return PendingWork(frozenset(), wake_at_unix_ms)
