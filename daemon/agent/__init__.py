@@ -1,1 +1,1 @@
-"""One host's own part: its tasks, images, network and session with the leader."""
+"""Runs one host's tasks, images, network and session with the leader."""

@@ -1,7 +1,7 @@
-"""This host's part: takes in what the leader assigns, runs a `TaskRunner` for each task, reports.
+"""Receives the leader's assignments, runs a `TaskRunner` for each task, and reports their status.
 
-It also finds what is here and should not be: containers and task networks that no task of the cluster claims
-are stopped and removed, once a leader's complete state was seen.
+Once it has seen a leader's complete state, it also stops and removes containers and task networks that belong to no
+task of the cluster.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ logger = logging.getLogger(__name__)
 
 SAVE_INTERVAL_S = 1.0
 SAVE_RETRY_S = 10.0
-POLL_INTERVAL_S = 30.0  # containers are listed at least this often, whatever events said
+POLL_INTERVAL_S = 30.0  # containers are listed at least this often, regardless of events
 RETRY_S = 1.0
 EXIT_POLL_S_MAX = 5.0
-GONE_REMEMBERED_MAX = 1_000  # tasks; a list of containers is on its way for less time than so many take to end
-OLDER_REFUSED_S = 20.0  # a leader that hears no majority leaves its office far sooner
+GONE_REMEMBERED_MAX = 1_000  # tasks; more than can end while one container listing is in flight
+OLDER_REFUSED_S = 20.0  # a leader without a quorum steps down far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
 
 class Agent:
-    """The `SessionHost` of this host (session/connection.py)."""
+    """Implements `SessionHost` (session/connection.py) for this host."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class Agent:
         self._containers_known = False
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again
         self._saved_counts = False
-        self._told_s = trio.current_time()  # when the view was last told
+        self._told_s = trio.current_time()  # when a leader last sent state
         self._withdrawals = Withdrawals()
         self._withdrawals_changed = Signal()
         self._unsaved = trio.Event()
@@ -144,8 +144,8 @@ class Agent:
             self._note_withdrawals()
 
     def _refuse_older(self, state: HostState) -> None:
-        """Raises ConnectionAbortedError for the state of a leader that does not know that another one has followed it.
-        It cannot be so for long: after that, whatever the cluster says holds."""
+        """Raises ConnectionAbortedError for the state of a deposed leader that has not noticed yet. That cannot last
+        long, so after `OLDER_REFUSED_S` an older revision is accepted."""
         now_s = trio.current_time()
         if state.complete and state.revision < self.view.revision and now_s < self._told_s + OLDER_REFUSED_S:
             raise ConnectionAbortedError(
@@ -167,24 +167,24 @@ class Agent:
     # ---- what task runners ask -----------------------------------------------------------------------
 
     def withdrawn(self, task_id: str) -> bool:
-        """Whether no balancer of a host that is up sends new connections to the task."""
+        """Returns whether the balancers of all live hosts have stopped sending new connections to the task."""
         if self._leaving:
-            return True  # the others have dropped this host, and none of them tells it anything any more
+            return True  # the cluster has dropped this host and sends it no more updates
         runner = self._runners.get(task_id)
         service_id = runner.task.service_id if runner is not None else ""
         return self._withdrawals.cover(service_id, self.view.withdrawn_at(task_id))
 
     def withdrawals_changed(self) -> trio.Event:
-        """Set when `withdrawn` may answer otherwise than before."""
+        """Returns an event that is set when the result of `withdrawn` may have changed."""
         return self._withdrawals_changed.next
 
     def _note_withdrawals(self) -> None:
         self._withdrawals_changed.set()
 
-    # ---- what stands in for the leader asks ----------------------------------------------------------
+    # ---- for the endpoint monitor, without a leader ---------------------------------------------------
 
     def ready_tasks(self) -> list[str] | None:
-        """Ids of those that may get traffic; None before the containers were listed."""
+        """Returns the ids of the tasks that may get traffic, or None until the containers have been listed."""
         if not self._containers_known:
             return None
         unclaimed = (task for task in self.view.tasks if task.status.ready and task.meta.id not in self._runners)
@@ -200,8 +200,8 @@ class Agent:
     # ---- what operators ask --------------------------------------------------------------------------
 
     async def stop_task(self, task_id: str, grace_ms: int) -> objects.TaskStatus:
-        """Ends a task as if it had ended by itself, once no balancer sends to it; how it ended. `grace_ms` 0: as its
-        service says. Raises Refused where it does not run here."""
+        """Drains a task, stops it as if it had exited by itself, and returns its final status. A `grace_ms` of 0
+        uses the service's grace period. Raises Refused if it does not run here."""
         runner = self._runners.get(task_id)
         if runner is None or not runner.end_for_operator(grace_ms):
             raise Refused("the task is no longer running on its host", Kind.NOT_POSSIBLE)
@@ -211,26 +211,26 @@ class Agent:
     # ---- what garbage collector and status ask -------------------------------------------------------
 
     def running(self) -> list[TaskRunner]:
-        """Of the tasks whose containers run."""
+        """Returns the runners of the running tasks."""
         return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
 
     def unended(self) -> dict[str, TaskRunner] | None:
-        """By id, of the tasks that may still run; None until this host knows which those are."""
+        """Returns the runners of the tasks that may still run, by id, or None until this host knows them."""
         if not (self._containers_known and (self.view.complete or self._saved_counts)):
             return None
         return {task_id: each for task_id, each in self._runners.items() if each.status.state not in ENDED}
 
     def busy_with(self, task_id: str) -> bool:
-        """Whether this host is not done with a task."""
+        """Returns whether this host still has a runner for the task."""
         return task_id in self._runners
 
     def may_have(self, task_id: str) -> bool:
-        """Whether a task may still have processes here."""
+        """Returns whether a task may still have processes here."""
         return not self.settled() or (task_id in self._runners and not self._runners[task_id].gone)
 
     def may_still_write(self, volume: objects.Volume) -> bool:
-        """Whether a task that the cluster has given up, and so does not wait for, may still have the volume here. That
-        is so after a restore, and after this host has joined with a new key. Of an unknown one it cannot be told."""
+        """Returns whether a task that the cluster gave up, and so does not wait for, may still use the volume here.
+        This happens after a restore, or after this host joined with a new key. An unknown task is assumed to use it."""
         for task_id, runner in self._runners.items():
             task = runner.task
             lost = task.status.state == objects.TASK_STATE_LOST and task.desired != objects.DESIRED_STATE_RUNNING
@@ -240,21 +240,21 @@ class Agent:
         return False
 
     def settled(self) -> bool:
-        """Whether all of this host's tasks are known: from a leader, and from containerd."""
+        """Returns whether both a leader and containerd have listed this host's tasks."""
         return self.view.complete and self._containers_known
 
     def network_error(self) -> str:
-        """Of the last pass over the network; empty where it succeeded."""
+        """Returns the error of the last network pass, or "" if it succeeded."""
         return self._network.error
 
     def network_applied(self) -> bool:
-        """Whether this daemon has set the network up, and its last pass succeeded."""
+        """Returns whether this daemon has set up the network and its last pass succeeded."""
         return self._reports.network_revision > 0 and not self._network.error
 
     # ---- the loops -----------------------------------------------------------------------------------
 
     async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
-        """Until cancelled. `host` does the work on containers; `followers` are called at each change of the view."""
+        """Runs until cancelled. `host` manages the containers; `followers` are called whenever the view changes."""
         self._host, self._followers = host, followers
         saved = await trio.to_thread.run_sync(self._saved.load)
         if not self.view.complete:
@@ -271,14 +271,14 @@ class Agent:
             nursery.start_soon(self._follow_events)
             nursery.start_soon(self._list_regularly)
             self._view_changed(ALL_KINDS)
-            # What was saved may be a second old; it counts where no leader says better within this time.
+            # The saved view may be a second old; it is used only if no leader answers within this time.
             await trio.sleep(LEADER_WAIT_S_MAX)
             self._saved_counts = True
             self._reconcile()
 
     async def stop_all(self) -> None:
         """Stops and removes every task: this host is not part of the cluster any more."""
-        self._leaving = True  # what the view says is of before: by it, the next look would start all of them again
+        self._leaving = True  # the view is stale: the next reconcile would start all tasks again
         self._note_withdrawals()
         runners = list(self._runners.values())
         for runner in runners:
@@ -287,7 +287,7 @@ class Agent:
             await runner.finished.wait()
 
     def _view_changed(self, kinds: Collection[str]) -> None:
-        self._network.changed()  # also where nothing of it changed: it stands at the new revision then
+        self._network.changed()  # even if the network is unchanged: it must report the new revision
         for follower in self._followers:
             follower()
         if "image" in kinds:
@@ -306,7 +306,7 @@ class Agent:
         self._reconcile()
 
     def _reconcile(self) -> None:
-        """A runner for every task of the view and every container that nobody claims. Never waits."""
+        """Ensures a runner for every task of the view and every orphaned container. Never blocks."""
         if not self._containers_known or self._nursery is None or self._leaving:
             return
         if not self.view.complete and not self._saved_counts:
@@ -316,7 +316,7 @@ class Agent:
             if task_id in self._runners:
                 self._runners[task_id].update(task)
             elif self.view.complete or task_id in self._containers or task.status.state >= objects.TASK_STATE_RUNNING:
-                self._start_runner(task)  # of what was saved, nothing is begun: it may be over and its volume removed
+                self._start_runner(task)  # a saved task is not newly started: it may have ended and lost its volume
         for task_id, runner in list(self._runners.items()):
             if task_id not in wanted:
                 runner.update(None)
@@ -385,7 +385,7 @@ class Agent:
         except RuntimeFailure as error:
             logger.warning("containers cannot be listed: %s", error)
             return
-        # What was removed while the list was on its way is no container that nobody claims.
+        # A container that was removed while the listing was in flight is not an orphan.
         found = {
             container.id: container
             for container in listed
@@ -399,7 +399,7 @@ class Agent:
 
     async def _note_exit(self, container_id: str) -> None:
         runner = self._runners.get(container_id)
-        if runner is None or self._notes.unstarted(container_id):  # a half-made one has made room for the next try
+        if runner is None or self._notes.unstarted(container_id):  # a half-created one was removed for a retry
             return
         try:
             with trio.move_on_after(EXIT_POLL_S_MAX):

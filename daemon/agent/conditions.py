@@ -1,5 +1,4 @@
-"""Looks whether this host is short of something or has something broken, and tells the cluster
-(daemon/node/host/conditions.py)."""
+"""Checks this host for shortages and failures, and reports them as conditions (daemon/node/host/conditions.py)."""
 
 from __future__ import annotations
 
@@ -21,14 +20,14 @@ from proto.process import beat
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # while something is short or broken
+POLL_INTERVAL_S = 2.0  # while there is a shortage or failure
 POLL_INTERVAL_S_MAX = 15.0  # a disk that takes longer does not work
 WRITTEN_EVERY_S = 30.0
 SOURCE, CLOCK_SOURCE = "host", "clock"
 
 
 class ConditionAgent:
-    """`containerd_error`: why it does not answer; empty: it does. `run` it."""
+    """Polls disks, resource pressure and containerd. `containerd_error` returns "" while containerd answers."""
 
     def __init__(self, config: Config, system: System, containerd_error: Callable[[], str], reports: Reports) -> None:
         self._folders = (
@@ -49,17 +48,17 @@ class ConditionAgent:
         self._clean = False
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Polls until cancelled."""
         while True:
             await self.look()
             await beat.sleep(beat.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
 
     async def look(self) -> None:
-        """Once; a look that does not come back is said, and no other one is begun until it does."""
+        """Polls once. A check that hangs is reported, and no other is started until it returns."""
         if not self._looked.is_set():
             return
         now_s, error = trio.current_time(), self._containerd_error()
-        if self._answered_s is None or self._clean or not error:  # after a long pause, it may have only just ended
+        if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
             self._answered_s = now_s
         write = now_s - self._written_s >= WRITTEN_EVERY_S
         systems: list[FileSystem] | None = None
@@ -104,14 +103,14 @@ class ConditionAgent:
 
 
 class ClockWatch:
-    """Compares this host's clock with the leader's, which comes with its answers."""
+    """Compares this host's clock with the timestamps in the leader's replies."""
 
     def __init__(self, reports: Reports) -> None:
         self._reports = reports
         self._said: list[NodeCondition] = []
 
     def answered(self, took_s: float, leader_unix_ms: int, now_unix_ms: int) -> None:
-        """The leader's clock showed that within the last `took_s` seconds; 0: it does not tell."""
+        """Records a time that the leader's clock showed within the last `took_s` seconds; 0 means it sent none."""
         if leader_unix_ms:
             half_ms = took_s * 500
             self._said = clock_condition(now_unix_ms - half_ms - leader_unix_ms, half_ms, bool(self._said))

@@ -1,5 +1,5 @@
-"""Tells the cluster what this host is and has, at once where containerd ends, hangs or answers again, and soon where a
-program of the host begins to listen on a port or the host gets another address."""
+"""Reports this host's description: at once when containerd exits, hangs or recovers, and soon after a host program
+starts listening on a port or the host's addresses change."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
 LACKING_INTERVAL_S = 1.0
-LISTENERS_REST_S = 3.0  # between two looks because of them: some programs open a port every moment
+LISTENERS_REST_S = 3.0  # between polls triggered by listeners: some programs open ports constantly
 FIRST_ANSWER_S_MAX = 3.0  # for containerd, before the host is described without it
 
 
@@ -30,7 +30,7 @@ class DescriptionAgent:
         self._addresses: list[str] = []
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reports until cancelled."""
         with trio.move_on_after(FIRST_ANSWER_S_MAX):
             await self._runtime.wait_healthy()
         while True:
@@ -47,7 +47,7 @@ class DescriptionAgent:
                 nursery.cancel_scope.cancel()
 
             async def addresses() -> None:
-                """Other hosts keep their tasks away from our ports only at the addresses that they know."""
+                """Waits for an address change: other hosts block their tasks from our ports only at known addresses."""
                 await self._system.wait_addresses_changed(self._addresses)
                 nursery.cancel_scope.cancel()
 
@@ -57,7 +57,7 @@ class DescriptionAgent:
             nursery.cancel_scope.cancel()
 
     async def _poll(self) -> list[str]:
-        """What the host lacks to run tasks; it gets no new ones, those that run go on."""
+        """Reports the description and returns the missing features, which block new tasks but not running ones."""
         runtime, error = self._runtime, self._runtime.error
         missing = await self._system.missing_features(runtime.version)
         if error:
@@ -70,7 +70,7 @@ class DescriptionAgent:
     def _describe(self, missing: list[str]) -> objects.NodeDescription:
         lacks = self._system.containers_lack()
         desired, self._told = self._network.desired, self._network.listeners
-        seen = self._told or self._listeners.look()  # a script may deploy before the network's first look
+        seen = self._told or self._listeners.look()  # a script may deploy before the network's first poll
         listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
         description = self._system.describe()
         description.containerd_version = self._runtime.version

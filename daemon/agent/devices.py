@@ -1,4 +1,4 @@
-"""Tells the cluster which CDI devices this host has, and what is wrong with the specifications of others."""
+"""Reports this host's CDI devices and any problems with their specifications."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ PROBLEM_CHARACTERS_MAX = 240
 
 
 class DeviceAgent:
-    """`shared`: kinds and names of devices that this host's configuration lets tasks share."""
+    """Polls the CDI folders. `shared` lists the device kinds and names that the host's config lets tasks share."""
 
     def __init__(self, folders: CdiFolders, shared: Sequence[str], reports: Reports) -> None:
         self._folders = folders
         self._shared = frozenset(shared)
         self._reports = reports
         self._said: list[str] = []
-        self._has_any = False  # specifications, sound or not
+        self._has_any = False  # specifications, valid or not
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Polls until cancelled."""
         while True:
             await self.look()
             await beat.sleep(POLL_INTERVAL_S if self._has_any else beat.IDLE_INTERVAL_S)
 
     async def look(self) -> None:
-        """Once; devices whose files the host does not have are left out. Where it fails, what was told stays."""
+        """Polls once, leaving out devices whose device files are missing. On failure, the last report stands."""
         try:
             devices, problems = await trio.to_thread.run_sync(self._poll)
         except Exception:  # whatever is in a file must not end the daemon
@@ -65,7 +65,7 @@ class DeviceAgent:
 
 
 def conditions(problems: Sequence[str]) -> list[objects.NodeCondition]:
-    """One at most, as a host has one of each kind: the first problem, and how many there are beside it."""
+    """Returns at most one condition, since a host has one per kind: the first problem and a count of the rest."""
     if not problems:
         return []
     more = f" (and {len(problems) - 1} more: see the log of fairwayd)" if len(problems) > 1 else ""

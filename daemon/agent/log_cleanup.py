@@ -23,7 +23,7 @@ REST_S = 1.0  # tasks are forgotten many at a time
 
 
 class LogAgent:
-    """Follows the view. `in_use`: whether this host is still busy with a task."""
+    """Removes logs as the view changes. `in_use` returns whether this host is still busy with a task."""
 
     def __init__(self, runtime: Runtime, view: HostView, in_use: Callable[[str], bool]) -> None:
         self._runtime = runtime
@@ -32,11 +32,11 @@ class LogAgent:
         self._wake = trio.Event()
 
     def changed(self) -> None:
-        """A task was forgotten, or this host is done with one."""
+        """Signals that the cluster has forgotten a task, or that this host is done with one."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Runs until cancelled."""
         while True:
             self._wake = trio.Event()
             try:

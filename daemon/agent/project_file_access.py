@@ -1,6 +1,7 @@
-"""Which hosts may read the files of a project: voters, and those with a task that mounts them. Pure.
+"""Decides which hosts may read a project's files: voters, and hosts with a task that mounts them. Pure.
 
-Only voters know all tasks. Hence every voter keeps the files of all projects, and a worker gives them to voters only.
+Only voters know all tasks. Hence every voter keeps the files of all projects, and a worker serves them to voters
+only.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ def votes(node: objects.Node | None) -> bool:
 
 
 def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
-    """Whether a host may have these files, as a voter knows it."""
+    """Returns whether a host may read these files, according to a voter's store."""
     if votes(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
         return True
     tasks = store.table(objects.Task).by("node", node_id)
@@ -28,7 +29,7 @@ def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
 
 
 def sources(nodes: Iterable[objects.Node], own_id: str) -> list[objects.Node]:
-    """The hosts that give this one files of projects, and itself."""
+    """Returns the hosts that serve project files to this one, and this host itself."""
     known = list(nodes)
     if any(votes(node) for node in known if node.meta.id == own_id):
         return known
@@ -36,7 +37,7 @@ def sources(nodes: Iterable[objects.Node], own_id: str) -> list[objects.Node]:
 
 
 def kept_by_others(image: objects.Image, nodes: Iterable[objects.Node], own_id: str) -> bool:
-    """Whether this host needs no copy for the cluster's sake: it is a worker, and a voter holds the files."""
+    """Returns whether the cluster needs no copy on this host: it is a worker, and a voter holds the files."""
     if not is_project_files(image.meta.name):
         return False
     voters = {node.meta.id for node in nodes if votes(node)}

@@ -1,5 +1,4 @@
-"""Files of a project on the host of a task: fetched, unpacked for the container's user, and removed when no task here
-mounts them any more."""
+"""Fetches project files for tasks, unpacks them for the container's user, and removes them when no longer mounted."""
 
 from __future__ import annotations
 
@@ -36,8 +35,8 @@ class ProjectFilesAgent:
         self._unpacking = trio.Lock()  # tasks with the same files often come together
 
     async def prepare(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, Path]:
-        """Digest -> where the files are, for all that the task mounts. Raises TaskFailure, RuntimeFailure,
-        StorageFailure, OSError."""
+        """Prepares all project files that the task mounts, and returns their paths by digest. Raises TaskFailure,
+        RuntimeFailure, StorageFailure, OSError."""
         found: dict[str, Path] = {}
         sources = {mount.shipped.digest: mount.shipped.source for mount in task.spec.container.mounts}
         for digest in dict.fromkeys(project_file_digests(task.spec.container)):
@@ -65,7 +64,7 @@ class ProjectFilesAgent:
             await trio.to_thread.run_sync(self._files.unpack, digest, owner, file, unix_ms)
 
     async def changed(self, task: objects.Task) -> str:
-        """What the task has changed of files that are not kept, in words; empty where it is nothing."""
+        """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
         parts = []
         for shipped, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
             try:
@@ -83,7 +82,7 @@ class ProjectFilesAgent:
         return f"its changes to {' and '.join(parts)} are not kept" if parts else ""
 
     async def clean_up(self, ended: objects.Task) -> None:
-        """Removes files that no task here mounts any more, once a leader has said which tasks there are."""
+        """Removes files that no task here mounts any more, once a leader has sent the list of tasks."""
         if not self._view.complete:
             return
         tasks = {task.meta.id: task.spec.container for task in self._view.tasks}

@@ -1,4 +1,4 @@
-"""What this host has to tell the leader: collected here, sent by the session."""
+"""Collects this host's reports to the leader; the session sends them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FAULTS_MAX = 1_000  # of one planner in a report
 
 
 class Reports:
-    """The newest status of every task, and which of them the leader has not been sent in this session."""
+    """Holds the latest status of the host and its tasks, and tracks what has not been sent in this session."""
 
     def __init__(self, site_key: bytes = b"") -> None:
         self._site_key = site_key
@@ -47,14 +47,14 @@ class Reports:
         self._loads: list[TaskLoad] = []
         self._volumes_discarded: list[str] = []
         self._volumes_unsent = False
-        self._volumes_unchanged: list[str] | None = None  # nobody has looked yet
+        self._volumes_unchanged: list[str] | None = None  # None: not checked yet
         self._unchanged_unsent = False
         self._storage: HostStorage | None = None
         self._claims: dict[str, VolumeReport] = {}
         self._claims_unsent: set[str] = set()
         self._finds: dict[str, VolumeFind] = {}
         self._finds_unsent: set[str] = set()
-        self._symptoms: Symptoms | None = None  # nobody has looked yet
+        self._symptoms: Symptoms | None = None  # None: not checked yet
         self._symptoms_unsent = False
         self._written: WrittenBytes | None = None  # it is not measured yet
         self._written_unsent = False
@@ -71,7 +71,7 @@ class Reports:
         self._news.set()
 
     def forget_task(self, task_id: str) -> None:
-        """The cluster does not know the task any more: nobody needs to hear of it."""
+        """Drops the status of a task that the cluster no longer knows."""
         self._tasks.pop(task_id, None)
         self._unsent.discard(task_id)
 
@@ -88,7 +88,7 @@ class Reports:
             self._news.set()
 
     def volume(self, report: VolumeReport) -> None:
-        """Notes all that this host has to say of one of its volumes or copies."""
+        """Notes the full status of one of this host's volumes or copies."""
         known = self._claims.setdefault(report.volume_id, VolumeReport())
         if report != known:
             known.CopyFrom(report)
@@ -108,19 +108,19 @@ class Reports:
             self._news.set()
 
     def volumes_discarded(self, ids: list[str]) -> None:
-        """Notes the volumes whose data is gone from here as the cluster wished."""
+        """Notes the volumes whose data was deleted here at the cluster's request."""
         if ids != self._volumes_discarded:
             self._volumes_discarded, self._volumes_unsent = ids, True
             self._news.set()
 
     def volumes_unchanged(self, ids: list[str]) -> None:
-        """Notes the volumes that have nothing but what they began with."""
+        """Notes the volumes that still hold only their initial data."""
         if ids != self._volumes_unchanged:
             self._volumes_unchanged, self._unchanged_unsent = ids, True
             self._news.set()
 
     def description(self, description: objects.NodeDescription) -> None:
-        """Notes what the host is and has."""
+        """Notes the host's description."""
         if self._metrics_port is not None:
             description.metrics_port.CopyFrom(self._metrics_port)
         if description != self._description:
@@ -147,8 +147,8 @@ class Reports:
             self._news.set()
 
     def conditions(self, source: str, conditions: list[objects.NodeCondition]) -> None:
-        """Notes all that is wrong here as one part of the daemon, `source`, sees it; an empty list ends it."""
-        if conditions != self._conditions.get(source):  # the first word counts, also when all is well
+        """Replaces the conditions that `source`, a part of the daemon, reports. An empty list clears them."""
+        if conditions != self._conditions.get(source):  # the first report is sent even if it is empty
             self._conditions[source] = conditions
             self.repeat_conditions()
 
@@ -175,13 +175,12 @@ class Reports:
         self._loads = loads
 
     def repeat_conditions(self) -> None:
-        """Has all conditions sent again: the leader leaves out paths to hosts that are down at the time."""
+        """Resends all conditions, because the leader ignores those about paths to hosts that are down at the time."""
         self._conditions_unsent = True
         self._news.set()
 
     def encryption(self, report: EncryptionReport, lacking: str) -> None:
-        """Notes the keys of this host's devices, and what it lacks to send to others, in words: then it gets no
-        tasks."""
+        """Notes this host's WireGuard keys. A `lacking` message names a missing feature, which blocks new tasks."""
         if report != self._encryption:
             self._encryption, self._encryption_unsent = report, True
             self._news.set()
@@ -190,19 +189,19 @@ class Reports:
             self._news.set()
 
     def network(self, revision: int) -> None:
-        """Notes at which revision balancers and DNS stand."""
+        """Notes the revision that the balancers and DNS have applied."""
         self._kernel_revision = revision
         self.proxy(self.proxy_revision)
 
     def proxy(self, revision: int | None) -> None:
-        """The same of the proxy. The leader hears of the one that is behind."""
+        """Notes the revision that the proxy has applied. The leader gets the lower of this and the kernel's."""
         self.proxy_revision = revision
         revision = self._kernel_revision if revision is None else min(revision, self._kernel_revision)
         self.network_revision = revision
         self.confirm(self._asked_revision)
 
     def confirm(self, revision: int) -> None:
-        """The leader waits for this revision. It hears of no later one, unless it asks."""
+        """Notes that the leader waits for this revision. Later ones are not reported unless it asks."""
         self._asked_revision = revision
         stands, confirmed = self.network_revision, self._confirmed_revision
         if stands < confirmed or confirmed < min(stands, revision):
@@ -214,7 +213,7 @@ class Reports:
         await self._news.wait()
 
     def first(self, address: str) -> HostReport:
-        """Everything, for the start of a session."""
+        """Returns the full report that starts a session."""
         self._confirmed_revision = self.network_revision
         report = HostReport(
             network_revision=self._confirmed_revision,
@@ -243,7 +242,7 @@ class Reports:
         return report
 
     def next(self) -> HostReport:
-        """What is new since the last report of this session."""
+        """Returns the changes since the last report of this session."""
         report = HostReport(
             network_revision=self._confirmed_revision,
             tasks=[self._tasks[task_id] for task_id in sorted(self._unsent)],

@@ -1,5 +1,5 @@
-"""Gives tasks their secrets and configs: asked of a voter when the task starts, written to where its container finds
-them, and gone with it. What is secret is only in this host's memory; a kept task also has an encrypted copy on disk."""
+"""Provides tasks with secrets and configs: fetches them from a voter at the start, writes them for the container,
+and removes them with it. Secrets stay in this host's memory; only a kept task also has an encrypted copy on disk."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ FETCH_S_MAX = 20.0
 ASK_S_MAX = 3.0
 RETRY_S = 0.2
 MODE_USUAL = 0o444
-# What another voter, or the same one a moment later, will not answer otherwise.
+# Errors that a retry, with this voter or another, would not fix.
 FINAL = (grpc.StatusCode.NOT_FOUND,)
 
-# What this host knows by itself, by task id. Raises Refused.
+# Reads a task's files from this host's own store, by task id. Raises Refused.
 OwnContents = Callable[[str], ReadTaskFilesReply]
 
 
 class SecretAgent:
-    """`own` on hosts with a part in consensus; `voters`: whom to ask."""
+    """Fetches the files of tasks through `own` if this host is a Raft member, and otherwise from `voters`."""
 
     def __init__(
         self,
@@ -54,8 +54,8 @@ class SecretAgent:
         self._copies = copies
 
     async def prepare(self, task: objects.Task, folder: Path) -> tuple[BindMount, ...]:
-        """The mounts of a task's files. Configs are written below `folder`. Raises TaskFailure, StorageFailure,
-        OSError."""
+        """Writes a task's files and returns their mounts. Configs go below `folder`. Raises TaskFailure,
+        StorageFailure, OSError."""
         wanted = task.spec.container.files
         if not wanted:
             return ()
@@ -72,13 +72,13 @@ class SecretAgent:
         return tuple(mounts)
 
     def remove(self, task_id: str) -> None:
-        """Safe to repeat."""
+        """Removes a task's secrets. Safe to repeat."""
         self._memory.remove(task_id)
         if self._copies is not None:
             self._copies.remove(task_id)
 
     def _sweep(self) -> None:
-        """What a daemon left that ended between writing and the task's end, and did not hear of it again."""
+        """Removes secrets that an earlier daemon left behind for tasks that are no longer in the view."""
         if self._view.complete:
             owners = self._memory.owners().union(self._copies.names() if self._copies is not None else ())
             for task_id in owners - {task.meta.id for task in self._view.tasks}:
@@ -86,7 +86,7 @@ class SecretAgent:
                     self.remove(task_id)
 
     async def _kept_contents(self, task: objects.Task) -> list[bytes]:
-        """The files of a task never change, so its copy is as good as a voter's answer."""
+        """Returns the contents through the cache. A task's files never change, so a cached copy is never stale."""
         if self._copies is None:
             return await self._contents(task)
         if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:

@@ -1,1 +1,1 @@
-"""What a host does by itself while it has no leader."""
+"""Keeps a host working while it has no leader."""

@@ -1,4 +1,4 @@
-"""Whether a leader hears this host."""
+"""Tracks whether this host's reports reach a leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartb
 
 
 class Contact:
-    """`majority_silent_s`: see RaftStatus."""
+    """Tracks the leader's last acknowledgement. For `majority_silent_s`, see RaftStatus."""
 
     def __init__(self, view: HostView, heartbeat_ms: int, majority_silent_s: Callable[[], float]) -> None:
         self._view = view
@@ -21,7 +21,7 @@ class Contact:
         self._waiting = trio.lowlevel.ParkingLot()
 
     def acknowledged(self, sent_s: float) -> None:
-        """The leader heard the report that was sent at that time (trio's clock)."""
+        """Records that the leader received the report sent at `sent_s` (trio's clock)."""
         # A leader that is cut off itself still acknowledges its own reports.
         self._heard_s = max(self._heard_s, min(sent_s, trio.current_time() - self._majority_silent_s()))
         self._waiting.unpark_all()
@@ -32,7 +32,7 @@ class Contact:
 
     @property
     def left_s(self) -> float:
-        """Until the host is `alone`, if it hears nothing: a heartbeat after its session has ended."""
+        """Returns the seconds of silence left until the host is `alone`: one heartbeat after its session ends."""
         return self._heard_s + (SILENCE_HEARTBEATS_MAX + 1) * self.heartbeat_s - trio.current_time()
 
     @property
@@ -40,7 +40,7 @@ class Contact:
         return self.left_s <= 0
 
     async def leader_answers(self) -> bool:
-        """Whether a leader hears a report that is sent from now on."""
+        """Waits to learn whether a leader acknowledges a report that is sent from now on."""
         asked_s = trio.current_time()
         while self._heard_s < asked_s and not self.alone:
             with trio.move_on_after(self.left_s):

@@ -1,10 +1,10 @@
-"""Keeps load balancing and names true while no leader says which endpoints are ready.
+"""Keeps load balancing and DNS correct while no leader reports which endpoints are ready.
 
-The host asks the kernels of the hosts that have endpoints whether they answer, and the daemons of its own zone which of
-their tasks are ready. That can only take endpoints away, or bring back those that were ready or are kept.
+The host probes the kernels of the hosts that have endpoints, and asks the daemons of its own zone which of their
+tasks are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks.
 
-The hosts of a site return one by one, and the leader counts the kept tasks of the later ones as away. For these
-endpoints the asking goes on for a while.
+The hosts of a site reconnect one by one, and the leader marks the kept tasks of the later ones as away. For these
+endpoints, probing continues for a while.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ ReadyHere = Callable[[], Collection[str] | None]  # ids of tasks; None: not know
 
 
 class EndpointMonitor:
-    """`changed` is called when the view's endpoints have."""
+    """Corrects the readiness of the view's endpoints, and calls `changed` when that changes any."""
 
     def __init__(
         self,
@@ -56,10 +56,10 @@ class EndpointMonitor:
         self._view, self._node_id, self._contact = view, node_id, contact
         self._peers, self._sockets = peers, sockets
         self._ready_here, self._changed = ready_here, changed
-        self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; of other hosts the leader's word holds
+        self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
         self._misses: Counter[str] = Counter()
         self._asked_s: dict[str, float] = {}
-        self._alone_s = -math.inf  # when it last was
+        self._alone_s = -math.inf  # when the host was last without a leader
 
     async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
         require_node(caller)
@@ -68,7 +68,7 @@ class EndpointMonitor:
         return ListReadyTasksReply(task_ids=sorted(ready))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Monitors until cancelled."""
         while True:
             heartbeat_s = self._contact.heartbeat_s
             await beat.sleep(2 * heartbeat_s if self._contact.left_s > 2 * heartbeat_s else heartbeat_s)
@@ -127,7 +127,7 @@ class EndpointMonitor:
         return node.meta.labels.get(ZONE_LABEL) == own.meta.labels.get(ZONE_LABEL)
 
     async def _ask(self, node: Node, briefly: bool) -> None:
-        """Where only the daemon is away, its containers run on: what was known of them holds."""
+        """Probes one host. If only its daemon is down, its containers still run and keep their last known state."""
         node_id = node.meta.id
         if not await self._sockets.answers(self._peers.address_of(node_id, node.address), node.api_port, ANSWER_S_MAX):
             self._misses[node_id] += 1

@@ -1,4 +1,4 @@
-"""When a host starts a kept task again by itself, and in which order after a reboot."""
+"""Decides when a host restarts a kept task by itself, and in which order after a reboot."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ POLL_INTERVAL_S = 0.25
 
 
 def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
-    """Which other kept task of its host is to start before it; empty: none. Pure."""
+    """Returns the name of another kept task on this host that must start first, or "". Pure."""
     conditions = {each.service: each.condition for each in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
     for other in here:
@@ -39,7 +39,7 @@ def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
 
 
 class Restarts:
-    """What the runners of kept tasks ask."""
+    """Makes restart decisions for the runners of kept tasks."""
 
     def __init__(self, view: HostView, contact: Contact, now_unix_ms: Callable[[], int]) -> None:
         self._view = view
@@ -47,7 +47,7 @@ class Restarts:
         self._now_unix_ms = now_unix_ms
 
     async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
-        """None: the task has ended, because a leader is there to replace it, or by its restart policy."""
+        """Returns the restart to perform, or None if a leader can replace the task or its restart policy ends it."""
         if await self._contact.leader_answers():
             return None
         over = deepcopy(task)

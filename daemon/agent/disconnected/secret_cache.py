@@ -1,4 +1,4 @@
-"""Copies of secrets for a host that reboots without a leader, encrypted under a key derived from the host's own."""
+"""Caches secrets for a reboot without a leader, encrypted under a key derived from the host's key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LABEL = "fairway/kept"
 
 
 class SecretCache:
-    """Files by name. All methods block."""
+    """Stores encrypted files by name. All methods block."""
 
     def __init__(self, folder: Path, host_key: bytes) -> None:
         self._folder = folder
@@ -32,7 +32,7 @@ class SecretCache:
         durable.write(self._folder / name, seal(self._key, content, f"{_LABEL}/{name}"), 0o600)
 
     def read(self, name: str) -> bytes | None:
-        """None where there is none that can be read."""
+        """Returns the content, or None if the file is missing or unreadable."""
         try:
             return unseal(self._key, (self._folder / name).read_bytes(), f"{_LABEL}/{name}")
         except FileNotFoundError:
@@ -42,7 +42,7 @@ class SecretCache:
             return None
 
     def remove(self, name: str) -> None:
-        """Safe to repeat. Raises OSError."""
+        """Removes the file if it exists. Raises OSError."""
         (self._folder / name).unlink(missing_ok=True)
 
     def names(self) -> Collection[str]:

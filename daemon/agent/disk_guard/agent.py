@@ -1,6 +1,6 @@
-"""The host's loop that watches its file systems, reports what tenants keep there, and stops tasks that take too much.
+"""Watches the host's file systems, reports the tenants' disk usage, and stops tasks that use too much.
 
-It sleeps until the tasks change or a file system has moved by a step. Folders are measured only then.
+The loop sleeps until the tasks change or a file system's usage moves by a step. Only then are folders measured.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ CHANGE_PAUSE_S = 0.1  # between rounds that are made for changes of tasks
 CHANGE_PAUSE_PER_TASK_S = 0.005
 SLICE_PAUSE_S = 0.2  # between slices of measuring while there is no hurry
 QUOTA_POLL_S = 1.0  # while a task with a limit runs
-QUOTA_COST_TIMES = 20  # a measurement for quotas is followed by a pause of so many times what it took
+QUOTA_COST_TIMES = 20  # the pause after a quota measurement, as a multiple of its duration
 REFRESH_S_MIN = 30.0  # until any change at all is measured
 REFRESH_COST_TIMES = 200
 LOCATE_INTERVAL_S = 60.0
@@ -42,7 +42,7 @@ _VIEWED = ("task", "volume", "tenant", "log")
 
 
 class DiskGuard:
-    """`runners`: those of the tasks that have not ended; None until the host knows its tasks."""
+    """Guards the disks. `runners` returns the runners of unfinished tasks, or None until the host knows them."""
 
     def __init__(
         self,
@@ -71,12 +71,12 @@ class DiskGuard:
             self._changed.set()
 
     def status_changes(self, task: Task, status: TaskStatus) -> None:
-        """For `HostView.status_watchers`."""
+        """Wakes the loop when a task's state or process changes. It is one of `HostView.status_watchers`."""
         if (task.status.state, task.status.pid) != (status.state, status.pid):
             self._changed.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Watches until cancelled."""
         try:
             while True:
                 await self._wait(await self._round())
@@ -103,7 +103,7 @@ class DiskGuard:
         return {system: levels[system] for system in self._systems.values() if system in levels}
 
     async def _locate(self, roots: Mapping[Path, bool]) -> None:
-        """Finds their file systems, and again from time to time: a disk may have been mounted there."""
+        """Finds the file systems of `roots`, and rechecks periodically: a disk may have been mounted there."""
         if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
             return
         self._located_s = trio.current_time()
@@ -150,7 +150,7 @@ class DiskGuard:
             await self._calls.ask(system, system.move_ballast)
 
     def _step(self, system: FileSystem) -> tuple[Amount, float]:
-        """The change after which everything is measured again, and until when that holds."""
+        """Returns the change in usage that triggers a full measurement, and the time until which that step applies."""
         if system.begun is None:
             return Amount(), math.inf
         step, now_s = pressure.step(system.begun), trio.current_time()
@@ -195,7 +195,7 @@ class DiskGuard:
     # ---- quotas --------------------------------------------------------------------------------------
 
     def _room(self) -> dict[str, int]:
-        """By tenant with a limit: what it may keep on this host."""
+        """Returns the bytes that each tenant with a quota may store on this host."""
         found = {}
         for _, item in self._view.items_of("tenant"):
             if (limit := written_bytes_max(tenant := item.tenant)) is not None:
@@ -216,7 +216,7 @@ class DiskGuard:
                 if place in self._places:
                     sizes[place] = Amount(*map(sum, zip(sizes.get(place, Amount()), size, strict=True)))
         self._stop(self._judge.verdicts(sizes, self._places, written, self._room()))
-        if self._reported or sizes.keys() == self._places.keys():  # a part would replace the whole that is stored
+        if self._reported or sizes.keys() == self._places.keys():  # partial sums would overwrite the stored totals
             isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
             used = {name: each for name, each in quota.bytes_by_tenant(sizes, self._places).items() if name in isolated}
             self._reported = quota.to_report(used, self._reported)

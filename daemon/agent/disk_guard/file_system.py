@@ -1,4 +1,4 @@
-"""One watched file system: the scans of its places, its history and its ballast."""
+"""Tracks one watched file system: the scans of its write locations, its history and its ballast."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from daemon.agent.disk_guard.model import BYTES, Amount, Level, Owned, Place, Sn
 
 logger = logging.getLogger(__name__)
 
-SLICE_S = 0.02  # of measuring, after which what is known is judged
+SLICE_S = 0.02  # of measuring, after which the results so far are evaluated
 SCANS_AT_ONCE_MAX = 64  # that are paused; each holds descriptors
 
 
 class FileSystem:
-    """Its methods block, and are for one thread at a time. `keeps_ballast`: whether it holds space in reserve."""
+    """Measures one file system, and reserves space if `keeps_ballast`. Methods block and are not thread-safe."""
 
     def __init__(self, meter: DiskMeter, folder: Path, keeps_ballast: bool) -> None:
         self.folder = folder
         self.history: list[Snapshot] = []
-        self.begun: Level | None = None  # when all places were last asked for
+        self.begun: Level | None = None  # the level when the last full measurement started
         self.begun_s = float("-inf")
         self.cost_s = 0.0  # of measuring since then
         self._meter = meter
@@ -42,17 +42,17 @@ class FileSystem:
         return self.without_ballast(self._meter.level(self.folder))
 
     def without_ballast(self, level: Level) -> Level:
-        """The ballast does not count as used, so that taking and releasing it looks like nobody's growth."""
+        """Subtracts the ballast from the usage, so that allocating or releasing it does not look like growth."""
         held = self._ballast.amount if self._ballast is not None else Amount()
         return level._replace(used=Amount(level.used.bytes - held.bytes, level.used.inodes - held.inodes))
 
     def lacks(self, places: Mapping[Place, Owned]) -> bool:
-        """Whether its sizes are of other places than these."""
+        """Returns whether the measured locations differ from `places`."""
         return places.keys() != self._sizes.keys()
 
     def measure(self, places: Mapping[Place, Owned], everything: bool, now_s: float) -> Snapshot:
-        """Measures for a slice of time: the new places, or `everything`, and what is left from before. Places take
-        turns, so that one with millions of files does not hide the others. Raises OSError."""
+        """Measures for one time slice: the new locations, or `everything`, plus unfinished scans. Locations take
+        turns, so that one with millions of files does not starve the others. Raises OSError."""
         if everything:
             self.begun, self.begun_s, self.cost_s = self.level(), now_s, 0.0
         for place in self._scans.keys() - places.keys():
@@ -86,7 +86,7 @@ class FileSystem:
             self._sizes[place] = end.value
 
     def ballast_is_due(self, level: Level) -> bool:
-        """Whether it is to be released, or taken. Does not block."""
+        """Returns whether the ballast should be released or allocated now. Does not block."""
         size_bytes, counts_inodes = _ballast_bytes(level), level.size.inodes > 0
         if self._ballast is not None:
             return level.free.bytes < size_bytes // 4 or (counts_inodes and level.free.inodes < BALLAST_FILES)
@@ -94,7 +94,7 @@ class FileSystem:
         return self._keeps_ballast and size_bytes > 0 and level.free.bytes > 5 * size_bytes and has_inodes
 
     def move_ballast(self) -> None:
-        """Releases it on a full disk, and takes it again when there is room. Raises OSError."""
+        """Releases the ballast on a full disk, and allocates it again when there is room. Raises OSError."""
         if not self.ballast_is_due(level := self.level()):
             return
         if self._ballast is not None:
@@ -115,5 +115,5 @@ class FileSystem:
 
 
 def _ballast_bytes(level: Level) -> int:
-    """More than `stretch`, so that a task that takes the ballast too is found out by that."""
+    """Returns a size above `pressure.stretch`, so that a task that also consumes the ballast is detected."""
     return pressure.stretch(level, BYTES) * 5 // 4

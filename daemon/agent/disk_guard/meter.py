@@ -29,7 +29,7 @@ Scan = Generator[None, None, Amount]  # pauses after every few entries
 
 
 class Ballast:
-    """Space on a file system, held by files without a name. It is released when the daemon ends, at the latest."""
+    """Reserves space on a file system with unnamed files. It is released at the latest when the daemon exits."""
 
     def __init__(self, folder: Path, size_bytes: int) -> None:
         """Raises OSError."""
@@ -53,7 +53,7 @@ class DiskMeter:
         self._groups = groups
 
     def locate(self, folder: Path) -> tuple[int, Path]:
-        """The number of its file system, and the nearest folder that exists. Raises OSError."""
+        """Returns the folder's device number and the nearest folder that exists. Raises OSError."""
         existing = nearest_existing(folder)
         return existing.stat().st_dev, existing
 
@@ -81,11 +81,11 @@ class DiskMeter:
         return Ballast(folder, size_bytes)
 
     def working_s(self) -> float:
-        """A clock for how long measuring takes."""
+        """Reads the clock that times measurements."""
         return clock.monotonic_s()
 
     def scan_folder(self, folder: Path) -> Scan:
-        """The blocks and inodes that it takes; nothing where it is missing."""
+        """Measures the bytes and inodes that a folder uses; zero if it is missing."""
         size_bytes = inodes = 0.0
         with contextlib.closing(_walk(folder)) as entries:
             for count, status in enumerate(entries, start=1):
@@ -96,7 +96,7 @@ class DiskMeter:
         return Amount(round(size_bytes), round(inodes))
 
     def scan_deleted(self, container_id: str, beside: Path) -> Scan:
-        """The deleted files that a container holds open on the file system of `beside`."""
+        """Measures the deleted files that a container holds open on the file system of `beside`."""
         found: dict[tuple[int, int], int] = {}
         try:
             wanted = _shape(os.statvfs(beside))
@@ -115,7 +115,7 @@ class DiskMeter:
         return Amount(sum(found.values()), len(found))
 
     def written_bytes(self, container_id: str) -> int:
-        """What the processes of a container, and the children that they have reaped, have written to disks."""
+        """Returns the bytes that a container's processes, and their reaped children, have written to disks."""
         total = 0
         for process_id in process_ids(self._groups.of(container_id)):
             number = kernel_text(f"/proc/{process_id}/io").partition("\nwrite_bytes: ")[2].partition("\n")[0]
@@ -141,7 +141,7 @@ def _descriptors(process_id: int) -> Sequence[str]:
 
 
 def _walk(top: Path) -> Generator[os.stat_result, None, None]:
-    """Everything below a folder. What goes away meanwhile is left out."""
+    """Yields the status of everything below a folder, skipping entries that vanish meanwhile."""
     levels: list[tuple[int, os._ScandirIterator[str]]] = []
 
     def enter(name: str | Path, parent: int | None) -> None:

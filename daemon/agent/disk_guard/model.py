@@ -1,4 +1,4 @@
-"""The places that tasks write to, and what is measured of them and of their file systems. Pure."""
+"""Defines the locations that tasks write to, and measurements of them and their file systems. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proto.disk_pb2 import DiskStop
 
 
 class Amount(NamedTuple):
-    """The two resources of a file system. `BYTES` and `INODES` index it."""
+    """Holds the two resources of a file system. `BYTES` and `INODES` index it."""
 
     bytes: int = 0
     inodes: int = 0
@@ -23,7 +23,7 @@ NOTHING = Amount()
 
 
 class Level(NamedTuple):
-    """How full a file system is. `free` is what a process without privileges can use. A size of 0 is not counted."""
+    """Describes how full a file system is. `free` is what unprivileged processes can use. A size of 0 is ignored."""
 
     size: Amount
     used: Amount
@@ -37,7 +37,7 @@ class Level(NamedTuple):
 
 
 class Place(NamedTuple):
-    """A folder that tasks write to, or the deleted files that a task holds open. `id`: of the volume or container."""
+    """Identifies a folder that tasks write to, or a task's open deleted files, by volume or container `id`."""
 
     kind: DiskStop.Place.ValueType
     id: str
@@ -45,7 +45,7 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True)
 class Owned:
-    """A place with its owners. `root`: the configured folder that it is in; None: it can be on any file system."""
+    """Describes a location and its owners. `root` is the configured folder above it, or None for any file system."""
 
     root: Path | None
     path: Path | None
@@ -57,8 +57,8 @@ class Owned:
 
 @dataclass(frozen=True)
 class Snapshot:
-    """One file system at one moment. `sizes` lacks the places that were not measured yet. `written`: by task id, the
-    bytes that its processes have written anywhere."""
+    """Records one file system at one moment. `sizes` omits locations that are not measured yet. `written` maps task
+    ids to the bytes that their processes have written anywhere."""
 
     at_s: float
     level: Level
@@ -68,7 +68,7 @@ class Snapshot:
 
 @dataclass(frozen=True)
 class Verdict:
-    """A task that must stop. `urgent`: there is no time for its grace period."""
+    """Names a task that must stop. If `urgent`, there is no time for its grace period."""
 
     task_id: str
     stop: DiskStop

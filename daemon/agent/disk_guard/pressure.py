@@ -1,8 +1,8 @@
-"""Which tasks are about to fill a file system, and how closely it must be watched. Pure.
+"""Decides which tasks are about to fill a file system, and how often to poll it. Pure.
 
-The question is who took the last stretch of the file system: as much as is left now, and at least `stretch`. Size does
-not count, nor does writing that replaces data. If tasks took less than half of it, the cause is something else, and no
-task is stopped. Tasks are stopped as late as is safe for the rate at which they grow.
+It asks who caused the most recent window of growth: as much as is free now, and at least `stretch`. Total size does
+not count, nor does overwriting data. If tasks caused less than half of that growth, no task is stopped. Tasks are
+stopped as late as is safe for the rate at which they grow.
 """
 
 from __future__ import annotations
@@ -14,25 +14,25 @@ from dataclasses import replace
 from daemon.agent.disk_guard.model import BYTES, NOTHING, RESOURCES, Amount, Level, Owned, Place, Snapshot, Verdict
 from proto.disk_pb2 import DiskStop
 
-STRETCH_MAX = Amount(192 << 20, 50_000)  # and a 16th of the file system
-FLOOR_MAX = Amount(512 << 20, 100_000)  # and a 10th: what is to stay free however slowly a task grows
+STRETCH_MAX = Amount(192 << 20, 50_000)  # and at most a 16th of the file system
+FLOOR_MAX = Amount(512 << 20, 100_000)  # and at most a 10th: this stays free however slowly a task grows
 REACTION_S = 2.0  # of a task's growth is kept free too, up to a fifth of the file system in all
 HORIZON_S = 600.0  # a task that needs longer to fill the rest is left to the alert disk-filling
 URGENT_S = 30.0
-RATE_MAX = Amount(4 << 30, 200_000)  # a second; the file system is polled before this rate could fill it
+RATE_MAX = Amount(4 << 30, 200_000)  # per second; the file system is polled before this rate could fill it
 POLL_S_MIN = 0.05
-STEPS = 8  # places are measured again when one such part of what is free has gone
-SNAPSHOTS_MAX = 16  # for each resource; a stretch spans fewer steps
+STEPS = 8  # locations are measured again when 1/STEPS of the free space has been used
+SNAPSHOTS_MAX = 16  # for each resource; a growth window spans fewer steps
 SHARED_WRITE_BYTES_MIN = 16 << 20  # less does not tell which of the tasks that share a volume made it grow
 
 
 def stretch(level: Level, resource: int) -> int:
-    """The least growth for which a task is stopped."""
+    """Returns the least growth for which a task is stopped."""
     return min(level.size[resource] // 16, STRETCH_MAX[resource])
 
 
 def step(level: Level) -> Amount:
-    """The change in use after which places are measured again; 0 for a resource that is not counted."""
+    """Returns the change in usage after which locations are measured again; 0 for a resource that is not counted."""
     return Amount(*(max(level.free[each] // STEPS, stretch(level, each) // 4) for each in RESOURCES))
 
 
@@ -41,18 +41,18 @@ def has_moved(before: Level, now: Level, by: Amount) -> bool:
 
 
 def poll_s(level: Level) -> float:
-    """How long the file system may go unwatched."""
+    """Returns how long the file system may go without a poll."""
     return max(POLL_S_MIN, min((level.free[each] / RATE_MAX[each] for each in _counted(level)), default=float("inf")))
 
 
 def is_tight(level: Level) -> bool:
-    """Whether a task could be stopped at this level, so that measuring must not be held back."""
+    """Returns whether a task could be stopped at this level, in which case measuring must not be throttled."""
     return any(level.free[each] < _margin(level, each, RATE_MAX[each]) for each in _counted(level))
 
 
 def remembered(history: Sequence[Snapshot], new: Snapshot, places: Mapping[Place, Owned]) -> list[Snapshot]:
-    """The history with a new snapshot. A place that is measured for the first time has not grown so far, unless it
-    began empty. Nor does growth count while no task can write there, as during a restore."""
+    """Returns the history with a new snapshot. A location's first measurement is its baseline, unless it began
+    empty. Growth does not count while no task can write there, as during a restore."""
     if not history:
         return [new]
     known, bases = history[-1].sizes, {}
@@ -71,8 +71,8 @@ def remembered(history: Sequence[Snapshot], new: Snapshot, places: Mapping[Place
 
 
 def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
-    """The snapshots at which a stretch can begin: a step apart, and emptier than all later ones. So neither frequent
-    measurements nor use that goes up and down push out the past."""
+    """Returns the snapshots at which a growth window can begin: a step apart, and emptier than all later ones. So
+    neither frequent measurements nor fluctuating usage evict older history."""
     found: list[Snapshot] = []
     for each in history:
         used = each.level.used[resource]
@@ -84,7 +84,7 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
 
 
 def culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned]) -> list[Verdict]:
-    """`history`: oldest first; the last one is the present."""
+    """Returns the tasks to stop. `history` is ordered oldest first, and ends with the present."""
     found: dict[str, Verdict] = {}
     for resource in _counted(history[-1].level):
         for verdict in _culprits(history, places, resource):
@@ -134,7 +134,7 @@ def _culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned], resour
 
 
 def active_writers(owned: Owned, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
-    """Of the tasks that share a place, those that wrote most. Without figures, as after fallocate(2), all of them."""
+    """Returns the heaviest writers of a shared location, or all of them without figures, as after fallocate(2)."""
     wrote = {each: max(now.get(each, 0) - before.get(each, 0), 0) for each in owned.writers}
     most = max(wrote.values(), default=0)
     return [each for each in owned.writers if 4 * wrote[each] >= most or most < SHARED_WRITE_BYTES_MIN]

@@ -1,6 +1,6 @@
-"""Which tasks take their tenant beyond its disk quota. Pure.
+"""Decides which tasks push their tenant over its disk quota. Pure.
 
-A tenant that is over its quota keeps its data and its tasks. Only a task that goes on growing is stopped.
+A tenant that is over its quota keeps its data and its tasks. Only a task that keeps growing is stopped.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def bytes_by_tenant(sizes: Mapping[Place, Amount], places: Mapping[Place, Owned]
 
 
 def to_report(used: Mapping[str, int], reported: Mapping[str, int]) -> dict[str, int]:
-    """Each figure stays as it was reported until it is off by 1 MiB and 1%: every change is a write to the store."""
+    """Keeps each reported figure until it is off by 1 MiB and 1%, because every change is a write to the store."""
     found = {}
     for tenant, amount in used.items():
         before = reported.get(tenant, 0)
@@ -33,7 +33,7 @@ def to_report(used: Mapping[str, int], reported: Mapping[str, int]) -> dict[str,
 
 
 class QuotaJudge:
-    """Remembers the size of each place from when its tenant was last within its quota."""
+    """Remembers the size that each location had when its tenant was last within its quota."""
 
     def __init__(self) -> None:
         self._allowed: dict[Place, int] = {}
@@ -46,7 +46,7 @@ class QuotaJudge:
         written: Mapping[str, int],
         room: Mapping[str, int],
     ) -> list[Verdict]:
-        """`room`: by tenant, the bytes that it may have on this host; those without a limit are left out."""
+        """Returns the tasks to stop. `room` holds the bytes that each tenant with a quota may store on this host."""
         used = bytes_by_tenant(sizes, places)
         excess = Counter({tenant: used[tenant] - allowed for tenant, allowed in room.items()})
         by_task: dict[str, Counter[Place]] = {}

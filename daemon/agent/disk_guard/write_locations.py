@@ -1,4 +1,4 @@
-"""Finds the places that the tasks of this host write to outside sized volumes."""
+"""Finds the locations outside sized volumes that this host's tasks write to."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ class WriteLocations:
         self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
         self._anonymous: dict[Place, Owned] = {}
-        self.is_complete = False  # containerd has said all that `find` asked
+        self.is_complete = False  # containerd answered every query of `find`
 
     def roots(self, places: Mapping[Place, Owned]) -> dict[Path, bool]:
-        """The folders whose file systems are watched, each with whether it gets a ballast. Pools get none, since open
+        """Maps the folders whose file systems are watched to whether they get a ballast. Pools get none, since open
         files would keep them from being unmounted. Nor do logs, which may be in memory."""
         config = self._config
         own = (config.host.state_folder, self._containerd, config.storage.volumes_folder)
@@ -48,7 +48,7 @@ class WriteLocations:
         return {root: root in own for root in (*own, *others) if root is not None}
 
     async def find(self, tasks: Iterable[objects.Task]) -> dict[Place, Owned]:
-        """`tasks`: those that may have processes here."""
+        """Returns all write locations, given the `tasks` that may have processes here."""
         tasks, self.is_complete = list(tasks), False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
             await self._ask_containerd(tasks)
@@ -119,7 +119,7 @@ class WriteLocations:
             )
 
     def _anonymous_mounts(self, task: objects.Task) -> Iterator[tuple[str, str]]:
-        """The mount points, each with the id of the first task that had the volume."""
+        """Yields the id of the first task that had the volume, and the mount point, for each anonymous volume."""
         with contextlib.suppress(StorageFailure):  # such a task does not start
             for need in mount_plan.plan(task.spec.container.mounts, self._image_volumes.get(task.image_digest, ())):
                 if isinstance(need, mount_plan.VolumeNeed) and not need.name:
@@ -129,7 +129,7 @@ class WriteLocations:
 
 
 def containers_of(task: objects.Task, status: objects.TaskStatus) -> list[str]:
-    """Ids of the containers that the task may have now."""
+    """Returns the ids of the containers that the task may have now."""
     starting = status.state < objects.TASK_STATE_RUNNING
     count = len(task.spec.container.init_tasks) if starting else 0
     return [task.meta.id, *(of_init(task.meta.id, number) for number in range(1, count + 1))]

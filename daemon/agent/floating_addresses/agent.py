@@ -1,10 +1,10 @@
-"""Holds the floating addresses that the cluster gave to this host, for as long as it is known to count as up.
+"""Holds the floating addresses assigned to this host, for as long as the leader is known to consider it up.
 
-The leader moves an address when it has not heard of its host for `host_down_ms`. It hears a report after that was
-sent, so an address that goes within `host_down_ms` of the sending of the last report that was acknowledged has gone
-before another host takes it. The kernel itself drops it then (net/overlay/floating.py), whatever fairwayd does.
+The leader moves an address after `host_down_ms` without a report from its host. A report arrives after it was sent,
+so an address that expires within `host_down_ms` of sending the last acknowledged report is gone before another host
+takes it. The kernel itself drops it then (net/overlay/floating.py), whatever fairwayd does.
 
-While the leader is slow or there is none, the host renews what it had by itself, as long as it is not cut off
+While the leader is slow or there is none, the host renews its leases by itself, as long as it is not cut off
 (failsafe.py) and no other machine answers for the address.
 """
 
@@ -34,7 +34,7 @@ ONLY_VOTER_LEASE_S = 30.0
 
 
 class FloatingAgent:
-    """`run` it beside the session with the leader, which says what was acknowledged."""
+    """Leases floating addresses. It runs beside the leader session, which passes it the acknowledgements."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class FloatingAgent:
         failsafe: Failsafe | None = None,
         majority_silent_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """`majority_silent_s`: see RaftStatus."""
+        """Takes `majority_silent_s` as defined by RaftStatus."""
         self._majority_silent_s = majority_silent_s
         self._view = view
         self._node_id = node_id
@@ -54,19 +54,19 @@ class FloatingAgent:
         self._kernel = kernel
         self._acknowledged_s: float | None = None  # when the last report was sent that was acknowledged
         self._renewed_s: dict[str, float] = {}  # address that this host is entitled to -> when its lease began
-        self._in_kernel_s: dict[str, float] = {}  # the same, as the kernel was last told
+        self._in_kernel_s: dict[str, float] = {}  # the same, as last applied to the kernel
         self._yielded_s: dict[str, float] = {}  # address -> when another machine answered for it
         self._connected_rounds = 0  # in a row, without the leader
-        self._given: list[str] = []  # by the cluster, at the last look
+        self._given: list[str] = []  # assigned by the cluster, as of the last pass
         self._wake = trio.Event()
         self._problems: list[str] = []
 
     def changed(self) -> None:
-        """The view has changed."""
+        """Signals that the view has changed."""
         self._wake.set()
 
     def acknowledged(self, sent_s: float) -> None:
-        """The leader heard the report that was sent at that time (trio's clock)."""
+        """Records that the leader received the report sent at `sent_s` (trio's clock)."""
         # A leader that is cut off still acknowledges its own reports, while the others count its silence already.
         self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
         if self._failsafe is not None:
@@ -75,7 +75,7 @@ class FloatingAgent:
             self._wake.set()
 
     async def run(self) -> None:
-        """Until cancelled; then the addresses go when their time is over."""
+        """Runs until cancelled; the addresses then expire with their leases."""
         async with trio.open_nursery() as nursery:
             if self._failsafe is not None:
                 await self._adopt()
@@ -90,14 +90,14 @@ class FloatingAgent:
                     await self._wake.wait()
 
     def _rest_s(self) -> float:
-        """The kernel counts whole seconds, which leaves little time once an acknowledgement is overdue."""
+        """Returns the time to sleep. The kernel counts whole seconds, which leaves little once a reply is overdue."""
         if not self._renewed_s:
             return float("inf")
         overdue_in_s = max(self._renewed_s.values()) + self._lease_s * OVERDUE_SHARE - trio.current_time()
         return overdue_in_s if 0 < overdue_in_s < POLL_INTERVAL_S else POLL_INTERVAL_S
 
     async def _adopt(self) -> None:
-        """What the last process held: it is renewed or taken away like any other."""
+        """Adopts the addresses that the previous process held; they are then renewed or removed like any other."""
         if not (given := self._own_addresses()):
             return
         try:
@@ -108,7 +108,7 @@ class FloatingAgent:
         self._in_kernel_s = dict(self._renewed_s)
 
     async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
-        """Whether it has changed a lease."""
+        """Renews or yields leases while acknowledgements are overdue, and returns whether one may have changed."""
         started_s, timeout_s = trio.current_time(), self._lease_s * ASKING_SHARE
         overdue_s = started_s - self._lease_s * OVERDUE_SHARE
         if not self._renewed_s or (self._acknowledged_s is not None and self._acknowledged_s > overdue_s):
@@ -135,7 +135,7 @@ class FloatingAgent:
         return not cut_off or any(rivals.values())
 
     async def _hold(self) -> list[str]:
-        """Addresses that are new here."""
+        """Applies the leases to the kernel, and returns the newly added addresses."""
         own, before = self._view.node(self._node_id), self._kernel.held
         self._given = self._own_addresses() if own is not None else []
         self._follow_leader()
@@ -162,7 +162,7 @@ class FloatingAgent:
         return taken
 
     def _follow_leader(self) -> None:
-        """Leases end with the cluster's assignment, and begin again with every acknowledgement."""
+        """Ends the leases of addresses that are no longer assigned here, and renews the rest on an acknowledgement."""
         self._renewed_s = {each: since_s for each, since_s in self._renewed_s.items() if each in self._given}
         self._yielded_s = {each: since_s for each, since_s in self._yielded_s.items() if each in self._given}
         for each in self._given:

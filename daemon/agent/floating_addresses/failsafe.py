@@ -1,7 +1,7 @@
-"""Whether a host that the leader does not answer may keep its floating addresses.
+"""Decides whether a host that gets no answer from the leader may keep its floating addresses.
 
-It may while it is not cut off: then no leader can be at work without it, or it would have heard. The kernels of the
-voters answer also while their daemons are slow or gone.
+It may unless it is cut off: a connected host would know of any active leader. The voters' kernels answer even while
+their daemons are slow or down.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from proto.rules.paths import AddressOf, as_given
 
 
 def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Collection[str]) -> bool:
-    """Whether a leader may be at work out of this host's reach. Pure.
+    """Returns whether a leader may be active out of this host's reach. Pure.
 
-    All are node ids. `reached`: voters whose kernels answer; `leaders`: whom those take for the leader."""
+    All are node ids: `reached` are the voters whose kernels answer, and `leaders` the leaders that those follow.
+    """
     beyond = set(voters) - set(reached)
     return not reached or len(beyond) > len(voters) / 2 or not set(leaders) <= set(reached)
 
@@ -44,7 +45,7 @@ class Failsafe:
         self._leaders: dict[str, str] = {}  # by voter: its last answer counts while it is too slow for another
 
     def forget(self) -> None:
-        """The leader answers again."""
+        """Forgets the voters' answers, because the leader answers again."""
         self._leaders.clear()
 
     async def is_cut_off(self, voters: Sequence[objects.Node], timeout_s: float) -> bool:
@@ -68,7 +69,7 @@ class Failsafe:
 
 
 async def leader_of(peers: Peers, voter: objects.Node) -> str | None:
-    """For `Failsafe`."""
+    """Asks a voter which leader it follows, for `Failsafe`."""
     with contextlib.suppress(grpc.aio.AioRpcError):
         stub = peers.host(voter.meta.id, voter.address, voter.api_port)
         reply: FindLeaderReply = await call(stub.FindLeader(FindLeaderRequest()))  # type: ignore[arg-type]

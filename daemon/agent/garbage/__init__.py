@@ -1,1 +1,1 @@
-"""What a host does not need any more, and what becomes of it when it is old or a file system fills."""
+"""Removes what a host no longer needs, when it is old or a file system fills up."""

@@ -1,4 +1,4 @@
-"""Collects what this host does not need: looks at its file systems, plans, and removes one thing after the other."""
+"""Collects this host's garbage: scans its file systems, plans, and removes items one at a time."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # at how full the file systems are, while one may soon be
+POLL_INTERVAL_S = 2.0  # of disk usage, while a file system could fill up soon
 FIRST_ROUND_S = 60.0
-ROUND_S = 3600.0  # at what is old
-NO_PROGRESS_WAIT_S = 10.0  # before a file system that stays full is looked through again; doubled each time
+ROUND_S = 3600.0  # between collections by age
+NO_PROGRESS_WAIT_S = 10.0  # before a file system that stays full is scanned again; doubled each time
 NO_PROGRESS_WAIT_S_MAX = 900.0
 SAVE_S = 600.0
 ITEMS_TOLD_MAX = 1_000
@@ -46,17 +46,17 @@ Failures = (RuntimeFailure, StorageFailure, OSError, Refused)
 
 
 class Tasks(Protocol):
-    """What the host's agent knows of its tasks."""
+    """Exposes what the host's agent knows of its tasks."""
 
     def busy_with(self, task_id: str) -> bool:
-        """Whether this host is not done with a task."""
+        """Returns whether this host is still busy with a task."""
 
     def settled(self) -> bool:
-        """Whether all of this host's tasks are known."""
+        """Returns whether all of this host's tasks are known."""
 
 
 class GarbageCollector:
-    """Of one host."""
+    """Frees disk space on one host."""
 
     def __init__(
         self,
@@ -88,12 +88,12 @@ class GarbageCollector:
         self._collecting = trio.Lock()
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
         self._short: dict[int, str] = {}  # file systems that stay full -> why
-        self._seen: Sequence[Item] = ()  # at the last look
+        self._seen: Sequence[Item] = ()  # by the last scan
         self._freed = metrics.counter("fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",))
         self._removed = metrics.counter("fairway_garbage_removed_total", "Things that were removed.", ("kind",))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Collects until cancelled."""
         await trio.to_thread.run_sync(self._load)
         next_full_s = saved_s = trio.current_time()
         next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
@@ -106,7 +106,7 @@ class GarbageCollector:
                 full = any(each.used_percent >= self._settings.high_percent for each in systems)
                 calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
-                if full and not self._settled() and now_s >= next_full_s:  # nobody can say what is needed
+                if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
                     self._seen = await self._observer.items(self._need(), self._now_unix_ms())
                 elif self._settled() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
@@ -124,15 +124,15 @@ class GarbageCollector:
             await beat.sleep(beat.IDLE_INTERVAL_S if calm else POLL_INTERVAL_S)
 
     def may_go(self) -> Mapping[int, str]:
-        """Of each file system what frees room there, in words, as it was at the last look."""
+        """Returns advice on freeing space for each file system, as of the last scan."""
         systems = {item.file_system for item in self._seen}
         return {each: garbage_plan.format_freeing(self._seen, each) for each in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
     ) -> messages.CollectedGarbage:
-        """For an operator: all that nobody needs, of the kinds that are asked for. `alone`: also where no leader has
-        said what is needed; then only what is unneeded in any case. Raises Refused."""
+        """Removes all unneeded items of the kinds that an operator asks for. With `alone` it also works before a
+        leader has sent its state, and then removes only what is certainly unneeded. Raises Refused."""
         if not self._settled() and not alone:
             raise Refused("it has not heard from a leader yet", Kind.UNAVAILABLE)
         asked = set(ALWAYS_ASKED)
@@ -152,7 +152,7 @@ class GarbageCollector:
         return reply
 
     async def space(self, with_items: bool) -> messages.HostSpace:
-        """What is on the disks. Raises Refused."""
+        """Returns what uses the space on the disks. Raises Refused."""
         try:
             systems = await self._observer.file_systems()
             self._note_needed()
@@ -207,7 +207,7 @@ class GarbageCollector:
         return items, planned
 
     async def _round(self) -> bool:
-        """Whether no file system stays full."""
+        """Collects once, and returns whether all file systems are now below the high watermark."""
         async with self._collecting:
             systems = await self._observer.file_systems()
             items, planned = await self._planned(systems, ())
@@ -227,7 +227,7 @@ class GarbageCollector:
             item = going.item
             now = before.get(item.file_system)
             if going.why == "disk" and now is not None and now.used_percent <= self._settings.low_percent:
-                continue  # what went before freed more than it seemed
+                continue  # earlier removals freed more than estimated
             try:
                 removed = await self._remove(item)
             except NotFound:
@@ -248,7 +248,7 @@ class GarbageCollector:
             logger.info("freed %d KiB: %s %s (%s)", going.frees_bytes >> 10, item.kind, item.name, _WHY[going.why])
 
     async def _remove(self, item: Item) -> bool:
-        """False where it is needed again."""
+        """Removes an item, or returns False if it is needed again."""
         match item.kind:
             case "partial":
                 await self._runtime.spaces.drop_loose()

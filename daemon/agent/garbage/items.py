@@ -1,4 +1,4 @@
-"""From what was seen on a host's disks to things that may go or are needed. Pure."""
+"""Turns what was found on a host's disks into items that are either removable or needed. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from proto.formats.shipped_files import is_project_files
 from runtime.images.space import ImageSpace
 from storage.volumes import LocalVolume
 
-COPIES_KEPT = 2  # of an image, on other hosts, before this one gives it up
+COPIES_KEPT = 2  # of an image, on other hosts, before this one evicts it
 PARTIAL_KEPT_MS = 6 * 3_600_000  # whole layers of a pull that failed, for its next try
 UPLOAD_KEPT_MS = 6 * 3_600_000  # an archive that was being loaded when the daemon ended
 DAY_MS = 86_400_000
@@ -24,7 +24,7 @@ LOOSE, CONTAINERS = "loose", "containers"  # ids
 
 @dataclass(frozen=True)
 class Folder:
-    """Files of one thing on a disk."""
+    """Summarizes the files of one log, volume or upload."""
 
     id: str
     size_bytes: int
@@ -40,8 +40,8 @@ def image_items(
     sure: bool,
     known: Iterable[objects.Image] = (),
 ) -> list[Item]:
-    """`needed`: digests of images that tasks here are made of; `spare`: that others keep; `sure`: these are all.
-    `known`: the cluster's images, which say whose one is."""
+    """Returns the items of the image store. `needed` has the digests that tasks here use, and is complete if `sure`.
+    `spare` has those that other hosts keep. `known` has the cluster's images, which name their tenants."""
     found = []
     labels = {each.manifest_digest: _label(each) for each in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
@@ -73,7 +73,7 @@ def _label(image: objects.Image) -> str:
 def log_items(
     logs: Iterable[Folder], file_system: int, in_use: Callable[[str], bool], keep_days: int, sure: bool
 ) -> list[Item]:
-    """Logs are named after their tasks."""
+    """Returns an item for each log. Logs are named after their tasks."""
     found = []
     keep_ms = keep_days * DAY_MS if keep_days else None
     for log in logs:
@@ -91,8 +91,9 @@ def volume_items(
     sure: bool,
     unchanged: Collection[str] = (),
 ) -> list[Item]:
-    """Data of a named volume that the cluster does not know goes only by hand: it may be of a state that a restored
-    backup does not have. `unchanged`: ids of those that still are what they began with, which another host has now."""
+    """Returns an item for each volume. A named volume unknown to the cluster is removed only on request: a restored
+    backup may predate it. `unchanged` volumes are exempt: they have only their initial data, as another host now
+    does."""
     found = []
     for volume, folder in volumes:
         parts = {f"volume/{volume.id}": folder.size_bytes}
@@ -111,7 +112,7 @@ def volume_items(
 
 
 def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) -> list[Item]:
-    """Archives of `image load`; one that is being loaded is younger."""
+    """Returns an item for each archive of `image load`. A recent one may still be loading, and is kept."""
     found = []
     for file in files:
         held = "they may be being loaded" if now_unix_ms - file.changed_unix_ms < UPLOAD_KEPT_MS else ""
@@ -121,15 +122,15 @@ def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) ->
 
 
 def keepers(digest: str, holders: Iterable[str]) -> list[str]:
-    """Hosts that keep an image when disks fill: every host that asks finds the same ones, and other ones for another
+    """Returns the hosts that keep an image when disks fill. Every host computes the same ones, and they differ by
     image (rendezvous hashing: Thaler, Ravishankar, doi 10.1109/90.663936)."""
     ranked = sorted(set(holders), key=lambda node: hashlib.sha256(f"{digest} {node}".encode()).digest())
     return ranked[:COPIES_KEPT]
 
 
 def others_that_keep(images: Sequence[objects.Image], nodes: Collection[str], digest: str, own: str) -> list[str]:
-    """Hosts that hold an image for this one; empty where this one must keep it, or the cluster does not have it. Files
-    of projects are not given up for want of space: daemon/agent/project_file_access.py says who keeps them."""
+    """Returns the hosts that keep an image in this host's place; none if this host must keep it or the cluster lacks
+    it. Project files are never evicted for space: daemon/agent/project_file_access.py decides who keeps them."""
     if any(image.manifest_digest == digest and is_project_files(image.meta.name) for image in images):
         return []
     held_by = {node for image in images if image.manifest_digest == digest for node in image.node_ids if node in nodes}

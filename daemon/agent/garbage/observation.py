@@ -1,4 +1,4 @@
-"""Looks at this host's disks: file systems, images, logs, volumes. Blocking parts run in worker threads."""
+"""Scans this host's disks: file systems, images, logs, volumes. Blocking parts run in worker threads."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
 from storage.volumes import LocalVolumes
 
-ENTRIES_MAX = 500_000  # of all folders together, that are added up in one look
+ENTRIES_MAX = 500_000  # per scan, over all folders together
 INCOMING = "incoming"  # below the state folder: archives of `image load`
 UPLOADS = "load-*.tar"
 
 
 @dataclass(frozen=True)
 class Need:
-    """What this host needs, as its agent knows it."""
+    """Describes what this host needs, as far as its agent knows."""
 
-    digests: Collection[str]  # of images that tasks here are made of
+    digests: Collection[str]  # of images that tasks here use
     spare: Collection[str]  # of images that others keep
     unused_unix_ms: Mapping[str, int]  # digest -> when one was needed last
     in_use: Callable[[str], bool]  # whether this host is busy with a task
-    sure: bool  # a leader has said so since the daemon started
+    sure: bool  # confirmed by a leader since the daemon started
     images: Sequence[objects.Image] = ()  # of the cluster
 
 
 class Observer:
-    """Of one host."""
+    """Scans the disks of one host."""
 
     def __init__(self, config: Config, system: System, runtime: Runtime, volumes: LocalVolumes, view: HostView) -> None:
         self._config = config
@@ -50,14 +50,14 @@ class Observer:
         self._view = view
 
     async def image_folders(self) -> list[Path]:
-        """None where containerd does not answer."""
+        """Returns containerd's folders, or an empty list if it does not answer."""
         try:
             return list(await self._runtime.spaces.folders())
         except RuntimeFailure:
             return []
 
     async def file_systems(self) -> list[FileSystem]:
-        """Each once."""
+        """Returns each file system that holds Fairway's data, once."""
         return await trio.to_thread.run_sync(_file_systems, self._system, self._places(await self.image_folders()))
 
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
@@ -97,14 +97,14 @@ class Observer:
 
 
 class _Count:
-    """How many entries were looked at."""
+    """Counts the directory entries scanned."""
 
     def __init__(self) -> None:
         self.entries = 0
 
 
 def _device(path: Path) -> int:
-    """Of the file system that a folder is on, or will be."""
+    """Returns the device number of the file system that a folder is on, or will be created on."""
     for each in (path, *path.parents):
         try:
             return each.stat().st_dev
@@ -132,7 +132,7 @@ def _file_systems(system: System, places: Iterable[tuple[Path, str]]) -> list[Fi
 
 
 def _folders(parent: Path, counted: _Count) -> list[Folder]:
-    """Folders named by ids of ours (of an anonymous volume: its task's, and more), with all that is in them."""
+    """Measures the subfolders named by Fairway ids. An anonymous volume's name is its task's id plus a suffix."""
     try:
         entries = [entry for entry in os.scandir(parent) if is_id(entry.name.partition("-")[0])]
     except FileNotFoundError:

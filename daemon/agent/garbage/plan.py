@@ -1,7 +1,7 @@
-"""Which of the things on a host's file systems go: by age, by watermark, or because an operator asks. Pure.
+"""Decides which items to remove from a host's file systems: by age, by watermark, or on request. Pure.
 
-From the high watermark of a file system on, what nobody needs goes, what was unused for longest first, until the low
-watermark. What somebody needs never goes, however full it is.
+At the high watermark, unneeded items are removed, least recently used first, until usage falls to the low watermark.
+Needed items are never removed, however full the file system is.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 
 from spec.words import bytes_text
 
-# Of what a watermark takes: what a task used a moment ago may be what the next one, on its way, needs.
+# For removals by watermark: the next task may need what another used a moment ago.
 PRESSURE_UNUSED_MS_MIN = 5_000
-# What costs less to have again goes first, of things that were unused for equally long.
+# Among items unused for equally long, the cheapest to restore is removed first.
 ORDER = ("partial", "upload", "unpacked", "image", "log", "volume")
 WORDS_MAX = 3
 FILL_BYTES_PER_SECOND_MAX = 1 << 30
@@ -22,7 +22,7 @@ FILL_BYTES_PER_SECOND_MAX = 1 << 30
 
 @dataclass(frozen=True)
 class FileSystem:
-    """As statvfs(3) has it. `id` is the device's number; `holds` says what of ours is on it."""
+    """Holds the figures of statvfs(3). `id` is the device number; `holds` names Fairway's data on it."""
 
     id: int
     path: str
@@ -34,25 +34,25 @@ class FileSystem:
 
     @property
     def used_percent(self) -> float:
-        """Of bytes or of inodes, whichever is scarcer."""
+        """Returns the usage of bytes or of inodes, whichever is higher."""
         by_bytes = 100 * self.used_bytes / self.size_bytes if self.size_bytes else 0.0
         return max(by_bytes, 100 * self.inodes_used / self.inodes if self.inodes else 0.0)
 
 
 @dataclass(frozen=True)
 class Item:
-    """Something on a file system. Parts that several items share are only free when all of these are gone."""
+    """Describes something that uses disk space. A shared part is freed only when all of its items are removed."""
 
     kind: str  # "image", "unpacked", "partial", "log", "volume", "upload"
     id: str
     name: str  # for people
     file_system: int
     parts: Mapping[str, int]  # name, unique on the file system -> bytes
-    needed_by: str = ""  # why it may not go; empty: it may
+    needed_by: str = ""  # why it must be kept; empty: it is removable
     unused_unix_ms: int = 0  # since when nobody needs it
-    keep_ms: int | None = None  # goes when it was unused for so long; None: not for its age alone
-    by_hand: bool = True  # goes where an operator asks for all of its kind
-    by_pressure: bool = True  # goes from the high watermark on
+    keep_ms: int | None = None  # removed when unused for this long; None: not for its age alone
+    by_hand: bool = True  # removed when an operator prunes its kind
+    by_pressure: bool = True  # removed at the high watermark
 
     @property
     def size_bytes(self) -> int:
@@ -63,12 +63,12 @@ class Item:
 class Removal:
     item: Item
     why: str  # "age", "disk", "asked"
-    frees_bytes: int  # of it alone: what no other item that stays has
+    frees_bytes: int  # excludes parts shared with items that stay
 
 
 @dataclass(frozen=True)
 class GarbagePlan:
-    """What goes, in this order; and of file systems that would stay above the low watermark, by how much."""
+    """Lists the removals in order, and by how much file systems would stay above the low watermark."""
 
     going: Sequence[Removal]
     short_bytes: Mapping[int, int] = field(default_factory=dict)  # file system -> bytes
@@ -82,7 +82,7 @@ def plan(
     low_percent: int,
     asked: Collection[str] = (),
 ) -> GarbagePlan:
-    """`asked`: kinds of which an operator wants all gone that nobody needs."""
+    """Plans the removals. `asked` names the kinds whose unneeded items an operator wants removed."""
     holders = Counter((item.file_system, part) for item in items for part in item.parts)
     needed = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
     gone: set[tuple[str, str]] = set()
@@ -130,15 +130,15 @@ def plan(
 
 
 def _goal_bytes(file_system: FileSystem, low_percent: int) -> int:
-    """To be freed until the low watermark. How many inodes go with how many bytes nobody knows: all of it then, and
-    who carries it out stops when it is enough."""
+    """Returns the bytes to free to reach the low watermark. Inodes cannot be converted to bytes, so if they are
+    short it returns the whole size, and the collector stops once it has freed enough."""
     if file_system.inodes and 100 * file_system.inodes_used > low_percent * file_system.inodes:
         return file_system.size_bytes
     return max(0, file_system.used_bytes - file_system.size_bytes * low_percent // 100)
 
 
 def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
-    """By kind: what goes with all items of the kind that nobody needs, and with no other."""
+    """Returns, by kind, the bytes freed by removing all unneeded items of that kind and no others."""
     by_kind: dict[str, int] = {}
     for kind in {item.kind for item in items}:
         staying = {
@@ -156,8 +156,8 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
 
 
 def format_freeing(items: Iterable[Item], file_system: int) -> str:
-    """How a person gets room on a file system: the largest things that may go, else what takes most. Empty: nothing
-    there is Fairway's."""
+    """Returns advice on freeing space: the largest removable items, or else the largest needed ones. It is empty if
+    Fairway has nothing on the file system."""
     here = [item for item in items if item.file_system == file_system and item.size_bytes]
     free = [item for item in here if not item.needed_by and item.by_hand]
     if free:
@@ -176,7 +176,7 @@ def _largest(items: Iterable[Item]) -> str:
 
 
 def what_holds(items: Iterable[Item], file_system: int) -> str:
-    """Why no more of a file system can be freed: the reasons that keep most, without numbers that change."""
+    """Explains why no more can be freed: the reasons that retain the most bytes, without numbers that change."""
     kept: Counter[str] = Counter()
     for item in items:
         if item.file_system == file_system and item.needed_by:
@@ -185,7 +185,7 @@ def what_holds(items: Iterable[Item], file_system: int) -> str:
 
 
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:
-    """Whether none can reach `percent` within so many seconds, however fast it is written to."""
+    """Returns whether no file system can reach `percent` within `seconds`, however fast it is written to."""
     return all(
         each.used_percent < percent
         and each.size_bytes * percent / 100 - each.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds

@@ -1,9 +1,9 @@
-"""Keeps the cluster's images on this host: fetches what it lacks from hosts that hold it, drops what is gone.
+"""Keeps the cluster's images on this host: fetches missing ones from other hosts, and removes deleted ones.
 
-In a small cluster every image is wanted on every host, so that a task can start anywhere without waiting. In a large
-one that holds for voters; other hosts fetch ahead only for updates of their tasks (daemon/state/images.py). An image
-that a task needs now does not wait for others. Where the disk fills, those that no task here needs are given up
-(daemon/agent/garbage/). Files of projects are kept by voters, and by workers while a task there mounts them.
+In a small cluster every host fetches every image, so that a task can start anywhere without waiting. In a large one
+only voters do; other hosts prefetch only for updates of their tasks (daemon/state/images.py). An image that a task
+needs now does not queue behind prefetches. When the disk fills, images that no task here needs are evicted
+(daemon/agent/garbage/). Project files are kept by voters, and by workers while a task there mounts them.
 """
 
 from __future__ import annotations
@@ -83,14 +83,14 @@ class ImageAgent:
         self._fetching: dict[str, trio.Lock] = {}  # by digest
         self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
         self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
-        self._at_once = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # what tasks wait for does not queue behind those
+        self._at_once = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
 
     def changed(self) -> None:
-        """The view has changed in a way that concerns images, or an image was loaded here."""
+        """Signals that the view's images have changed, or that an image was loaded here."""
         self._wake.set()
 
     def follow_tasks(self) -> None:
-        """The view has changed in a way that may concern which images to fetch ahead."""
+        """Recomputes which images to prefetch, after a change of the view."""
         before, cluster = self._ahead, self._view.cluster
         on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
         if on_demand and not keeps_all_images(self._view.node(self._node_id)):
@@ -101,7 +101,7 @@ class ImageAgent:
             self.changed()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reconciles until cancelled."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             self._wake = trio.Event()
@@ -115,7 +115,7 @@ class ImageAgent:
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:
-        """Whether all images that are wanted are here now, as far as there is room."""
+        """Fetches and removes images, and returns whether all wanted images that fit are here now."""
         self.follow_tasks()
         await self._report()
         complete = True
@@ -145,8 +145,8 @@ class ImageAgent:
         self._reported.unpark_all()
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:
-        """Reads the layers that the leader offers during a pull (daemon/workloads/images/offers.py), as far as there is room,
-        and keeps them until the image is here. Raises Refused."""
+        """Fetches the layers that the leader offers during a pull (daemon/workloads/images/offers.py), if there is
+        room, and keeps them until the image is here. Raises Refused."""
         first: OfferedLayer | None = await receive()
         sender = self._view.node(sender_id)
         if first is None or sender is None or not self.room.has(first.manifest_digest, first.image_size_bytes):
@@ -199,21 +199,21 @@ class ImageAgent:
             await self._report()
 
     async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
-        """The image is here and unpacked when this returns. Raises TaskFailure."""
+        """Fetches and unpacks the image if necessary. Raises TaskFailure."""
         lock = self._ensuring.setdefault(digest, trio.Lock())  # tasks of one image often come together
         async with self._watched(digest, f"image {name}", progress), lock:
             if digest not in self._ready:
                 await self._make_ready(digest, name)
 
     async def hold(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
-        """Files of a project are here when this returns; nothing is unpacked. Raises TaskFailure."""
+        """Fetches a project's files if necessary, without unpacking them. Raises TaskFailure."""
         async with self._watched(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
             await self._make_ready(digest, name, unpack=False)
         return next((i for i in self._view.images if i.manifest_digest == digest), objects.Image())
 
     @contextlib.asynccontextmanager
     async def _watched(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
-        """Tells how far the image is, whichever task is doing the work."""
+        """Reports the image's progress, whichever task is doing the work."""
 
         async def tell() -> None:
             while True:
@@ -256,17 +256,17 @@ class ImageAgent:
         raise TaskFailure(f"{'image ' if unpack else ''}{name} is not available: {failure}")
 
     def doubt(self, digest: str) -> None:
-        """Something of an image that was here is not: the next `ensure` looks again."""
+        """Marks an image as possibly incomplete, so that the next `ensure` checks it again."""
         self._ready.discard(digest)
 
     def needed(self) -> set[str]:
-        """Digests of images that tasks of this host are made of."""
+        """Returns the digests of the images that this host's tasks use."""
         tasks = self._view.tasks
         found = {task.image_digest for task in tasks}
         return found | {digest for task in tasks for digest in further_digests(task.spec.container)}
 
     async def pack(self, digest: str) -> bool:
-        """Removes what was unpacked of an image, unless a task here needs it: then False. Raises RuntimeFailure."""
+        """Removes an image's unpacked layers, or returns False if a task here needs it. Raises RuntimeFailure."""
         async with self._ensuring.setdefault(digest, trio.Lock()):
             if digest in self.needed():
                 return False
@@ -275,8 +275,8 @@ class ImageAgent:
             return True
 
     async def give_up(self, digest: str, others: Iterable[str]) -> bool:
-        """Removes an image that no task here needs, once `others`, hosts that keep it, have shown that they have all of
-        it; False where one needs it or does not show it. Raises RuntimeFailure."""
+        """Evicts an image once the hosts in `others` have confirmed that they hold all of it. Returns False if one
+        does not, or if a task here needs it. Raises RuntimeFailure."""
         one = self._fetching.setdefault(digest, trio.Lock())
         async with self._ensuring.setdefault(digest, trio.Lock()), one:
             blobs = await self._images.blobs(digest)

@@ -1,5 +1,5 @@
-"""Which hosts to ask for the blobs of an image, and in which order: nearest first, and of the image the rarest blob
-first, so that hosts which fetch it at the same time soon have something for each other. Pure."""
+"""Chooses the hosts to fetch an image's blobs from, and the order: nearest host first, and rarest blob first, so
+that hosts that fetch at the same time can soon serve each other. Pure."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from proto import objects_pb2 as objects
 
 HOLDERS_ASKED_MAX = 8
-OTHERS_ASKED_MAX = 8  # that fetch it as well, perhaps
+OTHERS_ASKED_MAX = 8  # hosts that may be fetching it too
 ZONE_LABEL = "zone"
 
 
 def asked(nodes: Iterable[objects.Node], holders: Collection[str], own_id: str) -> list[objects.Node]:
-    """Hosts to ask, nearest first: some that hold the whole image, and some that may hold a part of it by now. Those
-    that are down come last, and only where they hold it."""
+    """Returns the hosts to ask, nearest first: some that hold the whole image, and some that may hold part of it by
+    now. Hosts that are down come last, and only if they hold it."""
     own = next((node for node in nodes if node.meta.id == own_id), objects.Node())
     others = [node for node in nodes if node.meta.id != own_id and node.api_port]
     others.sort(key=lambda node: (_down(node), not near(own, node), draw(own_id, node.meta.id)))
@@ -25,7 +25,7 @@ def asked(nodes: Iterable[objects.Node], holders: Collection[str], own_id: str) 
 
 
 def near(own: objects.Node, other: objects.Node) -> bool:
-    """In one zone; a host without the label is near none."""
+    """Returns whether two hosts are in the same zone. A host without the label is near no other."""
     zone = own.meta.labels.get(ZONE_LABEL, "")
     return bool(zone) and other.meta.labels.get(ZONE_LABEL, "") == zone
 
@@ -36,8 +36,8 @@ def choose(
     sending: Mapping[str, int],
     doubted: Set[str],
 ) -> str | None:
-    """The source to read from, of those that have the blob: near ones first, and of these the one that sends least.
-    `doubted` have sent something wrong already."""
+    """Chooses among the hosts that have the blob: near ones first, then the least busy. Those in `doubted` have
+    already sent corrupt data, and come last."""
     if not sources:
         return None
     place = {source: number for number, source in enumerate(sources)}
@@ -45,8 +45,8 @@ def choose(
 
 
 def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], own_id: str) -> Iterator[str]:
-    """Each digest once; `held` (host -> what it has) may change meanwhile. What is equally rare comes in an order of
-    this host's own."""
+    """Yields each digest once, rarest first; `held` (host -> its blobs) may change meanwhile. Each host breaks ties
+    differently."""
     left = set(digests)
     while left:
         counts = {digest: sum(digest in each for each in held.values()) for digest in left}
@@ -56,12 +56,12 @@ def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], ow
 
 
 def images_in_turn(images: Iterable[objects.Image]) -> list[objects.Image]:
-    """The images that the fewest hosts hold come first, and small ones before large ones."""
+    """Sorts images for fetching: those that the fewest hosts hold first, then small before large."""
     return sorted(images, key=lambda image: (len(image.node_ids), image.size_bytes, image.meta.id))
 
 
 def draw(own_id: str, other: str) -> bytes:
-    """A number that is each host's own, so that hosts do not all begin with the same."""
+    """Returns a tie-breaker that differs by host, so that hosts do not all make the same first choice."""
     return hashlib.sha256(f"{own_id} {other}".encode()).digest()
 
 

@@ -1,4 +1,4 @@
-"""The hosts that an image is fetched from: who has which of its blobs, and one blob's bytes from whoever has it."""
+"""Tracks which hosts have which blobs of an image, and reads each blob from a host that has it."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ class _Busy(Unavailable):
 
 
 class ImageSources:
-    """Of one image, for one try to fetch it."""
+    """Tracks the sources of one image during one attempt to fetch it."""
 
     def __init__(
         self, manifest_digest: str, view: HostView, peers: Peers, own_id: str, *, project_files: bool = False
     ) -> None:
-        """`project_files`: it holds files of a project, which not every host gives to this one."""
+        """Takes `project_files` as true if the image holds project files, which only some hosts serve to this one."""
         self._project_files = project_files
         self._manifest_digest = manifest_digest
         self._view = view
@@ -50,25 +50,25 @@ class ImageSources:
         self._reading: Counter[str] = Counter()
         self._asked_s = -ASK_AGAIN_S
         self._asking = trio.Lock()
-        self._read_from: dict[str, set[str]] = {}  # blob -> who has sent all of it: where it is read again it was wrong
+        self._read_from: dict[str, set[str]] = {}  # blob -> hosts that sent it whole; a reread means it was corrupt
 
     @property
     def holders(self) -> set[str]:
-        """Other hosts that the leader says have the whole image."""
+        """Returns the other hosts that have the whole image, according to the leader."""
         images = (image for image in self._view.images if image.manifest_digest == self._manifest_digest)
         return {node_id for image in images for node_id in image.node_ids} - {self._own_id}
 
     async def order(self, layers: Sequence[Blob]) -> Iterator[Blob]:
-        """Rarest first, by what the other hosts have when the next one is begun."""
+        """Orders the layers rarest first, by what the other hosts have when each download starts."""
         blobs = {layer.digest: layer for layer in layers}
-        if self._project_files:  # one layer, which only those have that have all of it
+        if self._project_files:  # a single layer, so no host has just a part
             return iter(blobs.values())
         self._layers = list(blobs)
         await self._ask()
         return (blobs[digest] for digest in sources_plan.rarest_first(blobs, self._held, self._own_id))
 
     async def read(self, digest: str) -> AsyncGenerator[bytes, None]:
-        """A blob's bytes; where a host breaks off another one goes on. Whoever takes them verifies them. Raises
+        """Yields a blob's bytes, resuming from another host if one fails. The caller must verify them. Raises
         Unavailable."""
         offset = 0
         failures: dict[str, str] = {}
@@ -165,7 +165,7 @@ async def blob_from(peers: Peers, node: objects.Node, digest: str, offset: int =
 
 
 async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[str]) -> bool:
-    """Whether another host answers that it has all of these blobs."""
+    """Returns whether another host confirms that it has all of these blobs."""
     node = view.node(node_id)
     if node is None:
         return False

@@ -1,5 +1,5 @@
-"""Measures the tasks of services that are balanced or scaled by load, for the leader: it makes weights and numbers of
-tasks of that."""
+"""Measures the tasks of services that are balanced or scaled by load. The leader derives weights and replica counts
+from the results."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from runtime.cgroups import Groups
 from runtime.inside import usage
 
 INTERVAL_S_MIN = 1.0
-INTERVAL_S_MAX = 10.0  # what is older soon counts for nothing
-SHARE_MAX = 0.02  # of a core, where that does not take longer
+INTERVAL_S_MAX = 10.0  # older measurements soon expire
+SHARE_MAX = 0.02  # of a core, unless the interval would exceed INTERVAL_S_MAX
 TASKS_MAX = 1_000  # measured on one host; the others keep an average weight, and count as not known
 
 
@@ -33,7 +33,7 @@ class _Measured:
 
 
 class LoadAgent:
-    """Does nothing while no service of this host is balanced or scaled by load."""
+    """Reports task loads. It idles while no service of this host is balanced or scaled by load."""
 
     def __init__(self, view: HostView, reports: Reports, groups: Groups, inside: InsideTasks) -> None:
         self._view = view
@@ -45,14 +45,14 @@ class LoadAgent:
         self._wanted = trio.Event()  # set while a service is measured
 
     def changed(self) -> None:
-        """The services of the view have changed."""
+        """Signals that the view's services have changed."""
         if self._services():
             self._wanted.set()
         elif self._wanted.is_set():
             self._wanted = trio.Event()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Measures until cancelled."""
         self.changed()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._scrape)
@@ -92,7 +92,7 @@ class LoadAgent:
         }
 
     def _tasks(self) -> list[tuple[objects.Task, objects.Frontend]]:
-        """The tasks to measure, with their service as this host knows it."""
+        """Returns the tasks to measure, each with its service's frontend."""
         services = self._services()
         if not services:
             return []
@@ -104,7 +104,7 @@ class LoadAgent:
         return running[:TASKS_MAX]
 
     def _measure(self, tasks: list[_Measured]) -> tuple[list[TaskLoad], float]:
-        """(loads, CPU seconds that it took)."""
+        """Returns the loads, and the CPU seconds that measuring took."""
         began_s = clock.thread_cpu_s()
         loads = []
         before, self._cpu = self._cpu, {}
@@ -126,7 +126,7 @@ class LoadAgent:
 
 
 def _measure_more(task: _Measured, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
-    """What takes longer to find out, and only scaling asks for."""
+    """Adds the measurements that are more expensive and that only autoscaling needs."""
     if task.scale.memory_percent:
         load.memory_bytes = usage.memory_bytes(groups, task.task_id)
     if task.scale.connections:

@@ -1,6 +1,7 @@
-"""The value of one metric in Prometheus' text. Pure.
+"""Reads the value of one metric from Prometheus' text format. Pure.
 
-Exposition format 0.0.4 (https://prometheus.io/docs/instrumenting/exposition_formats/); OpenMetrics' lines are read too.
+Exposition format 0.0.4 (https://prometheus.io/docs/instrumenting/exposition_formats/); OpenMetrics' lines are read
+too.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _ESCAPED = re.compile(r"\\(.)")
 
 
 def value_of(text: str, name: str, labels: Mapping[str, str]) -> float | None:
-    """The sum of the samples of `name` that have all of `labels`; None where there is none that is a number."""
+    """Returns the sum of the samples of `name` that have all of `labels`, or None if none is a finite number."""
     found = []
     for line in text.splitlines():
         if not line.startswith(name):  # which nearly all lines do not

@@ -1,5 +1,4 @@
-"""Asks tasks for metrics by which their service is scaled or its new version judged: at a bounded rate, with bounded
-answers."""
+"""Scrapes tasks for the metrics that drive autoscaling and canary analysis, with bounded rate and response size."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from proto.rules.scraping import without_query
 from runtime.errors import RuntimeFailure
 from runtime.health.http import get
 
-INTERVAL_S = 2.0  # between two questions to one task
+INTERVAL_S = 2.0  # between two scrapes of one task
 ANSWER_S_MAX = 2.0
 ANSWER_BYTES_MAX = 2 << 20
 AT_ONCE_MAX = 8
@@ -49,7 +48,7 @@ class _Page:
 
 
 class Scraping:
-    """Knows the last answers of each task."""
+    """Scrapes tasks and remembers their latest values."""
 
     def __init__(self, inside: InsideTasks) -> None:
         self.boundary = FaultBoundary("scraping")  # by task id
@@ -59,7 +58,7 @@ class Scraping:
         self._counters: dict[tuple[str, bytes], tuple[float, float]] = {}  # (when, value)
 
     async def run_once(self, sources: Iterable[Source]) -> None:
-        """Asks those that are due, a few at a time; forgets all that are not among `sources`."""
+        """Scrapes the sources that are due, a few at a time, and forgets all that are not in `sources`."""
         pages: dict[tuple[str, int, str], tuple[_Page, list[objects.ScrapedMetric]]] = {}
         for source in sources:
             for metric in source.metrics:
@@ -83,7 +82,7 @@ class Scraping:
                     nursery.start_soon(self._ask, page, metrics, seats)
 
     def tell(self, load: TaskLoad) -> None:
-        """Puts what is known of a task into its load."""
+        """Adds a task's latest scraped values to its load."""
         load.scraped.extend(self._values.get(load.task_id, {}).values())
 
     async def _ask(self, page: _Page, metrics: Sequence[objects.ScrapedMetric], seats: trio.CapacityLimiter) -> None:
@@ -108,7 +107,7 @@ class Scraping:
             if value is not None and metric.per_second:
                 before = self._counters.get((task_id, key))
                 self._counters[task_id, key] = (now_s, value)
-                if before is not None and value >= before[1] and now_s > before[0]:  # less: it began anew
+                if before is not None and value >= before[1] and now_s > before[0]:  # less: the counter was reset
                     known.known, known.value = True, (value - before[1]) / (now_s - before[0])
             elif value is not None:
                 known.known, known.value = True, value
@@ -120,7 +119,7 @@ def _values_of(text: str, metrics: Sequence[objects.ScrapedMetric]) -> list[floa
 
 
 async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
-    """(text, what is wrong in words)."""
+    """Returns the page's text and an error message, which is empty on success."""
     words = f"no answer within {ANSWER_S_MAX:.0f} s"
     with trio.move_on_after(ANSWER_S_MAX):
         try:

@@ -1,4 +1,4 @@
-"""Keeps this host's kernel and DNS as the cluster's state says, and reports at which revision they stand."""
+"""Applies the cluster's state to this host's kernel and DNS, and reports the applied revision."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ class NetworkAgent:
         self._running, self._stopped = trio.CancelScope(), trio.Event()
 
     def changed(self) -> None:
-        """The view has changed in a way that concerns the network."""
+        """Signals a change of the view that may affect the network."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Applies until cancelled; a kernel that refuses is asked again, and reported."""
+        """Applies until cancelled. Kernel errors are reported and retried."""
         with self._running:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keep_running, "WireGuard reports", self._encryption.run)
@@ -86,7 +86,7 @@ class NetworkAgent:
                 await self._wake.wait()
 
     async def _wait_for_leader(self) -> None:
-        """After a restart the kernel is newer than what was saved: that is put into it only without a leader."""
+        """Waits a while for a leader: after a restart the kernel is newer than the saved view, which is a fallback."""
         with trio.move_on_after(LEADER_WAIT_S_MAX):
             while not self._view.complete:
                 await self._wake.wait()

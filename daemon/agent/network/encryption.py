@@ -1,4 +1,4 @@
-"""Encryption of what goes between hosts: what the cluster says of it, and what this host reports."""
+"""Reads the cluster's settings for encryption between hosts, and reports this host's keys."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ POLL_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
 
 
 def encryption_of(cluster: objects.Cluster) -> Encryption:
-    """Where the cluster is now, as this host has to follow it."""
+    """Returns the cluster's current encryption state, which this host must apply."""
     state = cluster.encryption
     return Encryption(
         sending=state.sending,
@@ -25,7 +25,7 @@ def encryption_of(cluster: objects.Cluster) -> Encryption:
 
 
 def report_of(public_keys: dict[int, bytes], problem: str) -> EncryptionReport:
-    """`public_keys` by epoch, of the devices that are ready to receive."""
+    """Builds the report. `public_keys` holds, by epoch, the keys of the devices that are ready to receive."""
     keys = [objects.WireGuardKey(epoch=epoch, public_key=key) for epoch, key in sorted(public_keys.items())]
     return EncryptionReport(keys=keys, problem=problem)
 
@@ -40,14 +40,14 @@ class EncryptionAgent:
         self._wanted = trio.Event()
 
     def note(self, encryption: Encryption) -> None:
-        """After `encryption` was applied: the leader hears of the keys before it hears that the host follows."""
+        """Reports the keys after `encryption` was applied, so that the leader gets them before the new revision."""
         self._encryption = encryption
         if encryption.sending or any(encryption.receiving):
             self._wanted.set()
         self._poll()
 
     async def run(self) -> None:
-        """Looks at the devices until cancelled, once the cluster has asked for any."""
+        """Polls the WireGuard devices until cancelled, once the cluster has asked for any."""
         await self._wanted.wait()
         while True:
             await beat.sleep(POLL_INTERVAL_S)
@@ -57,6 +57,6 @@ class EncryptionAgent:
         if self._encryption is None:
             return
         public_keys, problem = self._network.encryption()
-        # While the cluster only gets ready, a host that cannot follow works on as before.
+        # While the cluster is only preparing to encrypt, a host that cannot do so keeps working as before.
         lacking = f"WireGuard, by which hosts send to each other ({problem})" if problem else ""
         self._reports.encryption(report_of(public_keys, problem), lacking if self._encryption.sending else "")

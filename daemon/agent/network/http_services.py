@@ -1,4 +1,4 @@
-"""The services as this host's proxy and its part of the mesh see them. Pure."""
+"""Derives the services that this host's proxy and its part of the mesh handle. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from proto.objects_pb2 import Endpoint, Frontend
 
 
 class HttpServices:
-    """A member of the mesh that is removed stays one, without its routes, until its last task here has ended."""
+    """Tracks proxied services. A removed mesh member stays, without routes, until its last task here has ended."""
 
     def __init__(self) -> None:
         self.services: list[Frontend] = []  # of the apps that use the proxy
@@ -52,13 +52,13 @@ class HttpServices:
         self.members = {each: sorted(here[each]) for each in meshed if each in here}
 
     def _concerns(self, key: str, view: HostView) -> bool:
-        """Whether a frontend that changed was, or is now, of an app that uses the proxy."""
+        """Returns whether a changed frontend belonged, or now belongs, to an app that uses the proxy."""
         if (item := view.item(key)) is None or key in self._keys:
             return key in self._keys
         return _uses_proxy(item.frontend) or (item.frontend.tenant, item.frontend.app) in self._apps
 
     def mesh(self, view: HostView) -> Mesh | None:
-        """For the kernel."""
+        """Returns the mesh configuration for the kernel."""
         if not self.members:
             return Mesh() if self._proxies_call_hosts else None
         endpoints = self.endpoints(view)
@@ -72,7 +72,7 @@ class HttpServices:
         return self._mesh[1]
 
     def endpoints(self, view: HostView) -> dict[str, list[Endpoint]]:
-        """Of `services`, by id. A list is the same object until it changes."""
+        """Returns the endpoints of `services`, by service id. Each list stays the same object until it changes."""
         found = self._endpoints.of(view, (each.service_id for each in self.services))
         if WEB_PAGE in found:
             if self._page[0] != view.version("node"):

@@ -1,4 +1,4 @@
-"""From what the host knows of the cluster to what its kernel and resolver should do. Pure."""
+"""Derives the desired state of the kernel and resolver from the host's view of the cluster. Pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class _Many(Generic[T]):
-    """The values of a kind of item that a large cluster has thousands of. Only the items that were told are read."""
+    """Converts a kind of item that a large cluster has thousands of, rereading only the items that were updated."""
 
     def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
         self._kind, self._make = kind, make
@@ -59,10 +59,10 @@ class NetworkView:
     """
 
     def __init__(self, node_id: str, metadata_service: bool = False) -> None:
-        """`metadata_service`: whether tasks here reach that of the cloud."""
+        """Takes `metadata_service` as true if tasks here may reach the cloud's metadata service."""
         self._node_id = node_id
         self._metadata_service = metadata_service
-        self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> what was made of what
+        self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> (item, converted value)
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
         self._http = HttpServices()
@@ -83,13 +83,13 @@ class NetworkView:
         return of_tasks | boundary.faults
 
     def retry(self) -> None:
-        """Makes the next `desired` try again what has failed."""
+        """Makes the next `desired` retry whatever failed."""
         self._calls.retry()
         if self._values.boundary.faults or self._of_tasks.faults:
             self._read_anew()
 
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
-        """None while the cluster or this host's own node is not known."""
+        """Returns the desired network, or None while the cluster or this host's own node is unknown."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
         own = view.node(self._node_id) if clusters and clusters[0].stretched else None
         if (site := zone_of(own) if own is not None else None) != self._site:
@@ -128,7 +128,7 @@ class NetworkView:
         )
 
     def _task(self, item: HostItem) -> model.LocalTask | None:
-        """One that cannot be read is in no network, and its policies still apply."""
+        """Converts a task. An unreadable one joins no network, and its policies still apply."""
         task = item.task
 
         def apart() -> model.LocalTask | None:
@@ -138,7 +138,7 @@ class NetworkView:
 
     @staticmethod
     def _hosts_from(own: objects.Node | None) -> _Many[model.Host]:
-        """`own`: this host, in a stretched cluster."""
+        """Returns the converter of nodes. `own` is this host in a stretched cluster, and otherwise None."""
         return _Many("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
 
     def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
@@ -200,7 +200,7 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
 
 
 def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.Host | None:
-    """None where it has no place in the network, or none that can be read: the others' goes on without it."""
+    """Converts a node, or returns None if it has no address block or valid address, so that the rest still works."""
     address = _readable(node.address)
     if not node.network.block or not address:
         return None
@@ -237,7 +237,7 @@ def _closed_metrics_port(node: objects.Node) -> int:
 
 
 def _readable(address: str) -> str:
-    """As the kernel writes it; empty where it is none."""
+    """Returns the address in the kernel's notation, or "" if it is invalid."""
     try:
         return str(ipaddress.ip_address(address))
     except ValueError:

@@ -1,4 +1,4 @@
-"""What this host has to do with other regions: who here may call what there, and what its gateway offers. Pure."""
+"""Computes which local services may call which services in other regions, and what the gateway exports. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _KINDS = ("region", "import", "policy", "network", "tenant")
 
 
 class RegionCalls:
-    """Its values stay the same objects until something that they depend on changes."""
+    """Caches the cross-region calls. Its values stay the same objects until one of their inputs changes."""
 
     def __init__(self, node_id: str, planner: str) -> None:
         self.boundary = RoundFaultBoundary(planner)  # a service with a fault neither calls other regions nor is called
@@ -35,7 +35,7 @@ class RegionCalls:
         self._reach = Reachability(planner)
 
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
-        """`services`: among them all that are exported."""
+        """Updates the values from the view. `services` must include all exported services."""
         exported = [each for each in services if each.HasField("export")]
         node, cluster = view.node(self._node_id), view.cluster
         if node is None or cluster is None or not (exported or view.count("import")):
@@ -68,7 +68,7 @@ class RegionCalls:
         self.regions = self.regions if regions == self.regions else regions
 
     def retry(self) -> None:
-        """Makes the next `follow` try again what has failed."""
+        """Makes the next `follow` retry whatever failed."""
         self._basis = None
         self._reach.retry()
 
@@ -96,7 +96,7 @@ class RegionCalls:
                     self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
 
     def _for_routes(self, target: Frontend, port: int) -> list[Remote]:
-        """Routes call under the name of their service, but are not its tasks: its egress policies do not apply."""
+        """Returns failover targets for routes, which call as their service but are exempt from its egress policies."""
         source = self._reach.values.frontend(target)
         return [
             remote
@@ -115,7 +115,7 @@ class RegionCalls:
 
 
 def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
-    """One that was never measured comes last."""
+    """Returns a sort key by round-trip time. A region that was never measured comes last."""
     return not peer.round_trip_ms, peer.round_trip_ms, peer.name
 
 

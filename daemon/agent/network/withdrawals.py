@@ -1,4 +1,4 @@
-"""How far the other hosts have applied the withdrawals of this host's tasks, as the leader has last said. Pure."""
+"""Tracks how far other hosts have taken this host's tasks out of balancing, as the leader last reported. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proto.host_pb2 import HostInstruction
 
 @dataclass(frozen=True)
 class Withdrawals:
-    """Revisions: of all its tasks, and by id of the services that are further."""
+    """Holds the revision applied for all tasks, and by service id those that are further ahead."""
 
     of_all: int = 0
     of_services: Mapping[str, int] = field(default_factory=dict)
@@ -20,5 +20,5 @@ class Withdrawals:
         return cls(instruction.cluster_network_revision, dict(instruction.service_revisions))
 
     def cover(self, service_id: str, withdrawn_at: int | None) -> bool:
-        """Whether no balancer of a host that is up sends to a task; see `HostView.withdrawn_at`."""
+        """Returns whether all live hosts have stopped sending to a task; see `HostView.withdrawn_at`."""
         return withdrawn_at is not None and max(self.of_all, self.of_services.get(service_id, 0)) >= withdrawn_at

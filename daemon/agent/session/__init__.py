@@ -1,1 +1,1 @@
-"""A host's session with the leader."""
+"""Maintains a host's session with the leader."""

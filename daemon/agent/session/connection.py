@@ -1,10 +1,10 @@
-"""A host's one session with the leader: finds who leads, sends reports, takes in assignments.
+"""Maintains a host's one session with the leader: finds the leader, sends reports, and receives assignments.
 
-The session ends on silence, on any error, and as soon as this host knows of another leader; then it is
-opened anew, forever, with a bounded wait between tries: a host without its cluster has nothing else to do.
+The session ends on silence, on any error, and as soon as this host learns of another leader. It is then reopened,
+forever, with a bounded wait between tries: a host without its cluster has nothing else to do.
 
-No host can swamp a slow leader: it has one report with news under way at most, and gathers further news meanwhile.
-In a large cluster the leader tells it a longer heartbeat, and all its waits grow with that.
+No host can swamp a slow leader: it has at most one report with changes in flight, and batches further changes. In a
+large cluster the leader assigns a longer heartbeat interval, and all of the host's waits grow with it.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
 MOVED = "this host has another address now"
 PULSE_WAIT_HEARTBEATS = 0.25  # for the answer
-PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX = 4.0, 120.0  # after one without an answer: a firewall may drop them all
+PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX = 4.0, 120.0  # after an unanswered datagram: a firewall may drop them all
 
 
 @dataclass(frozen=True)
 class Leader:
-    """Where the leader is."""
+    """Identifies the leader and its address."""
 
     node_id: str
     address: str
@@ -54,29 +54,29 @@ class Leader:
 
 
 class SessionHost(Protocol):
-    """What the session needs of its host."""
+    """Defines what the session needs from its host."""
 
     def first_report(self) -> HostReport:
-        """All that the leader must know at the start of a session."""
+        """Returns everything that the leader must know at the start of a session."""
 
     def address(self) -> str:
-        """The one that other hosts reach this one by, now."""
+        """Returns the address at which other hosts currently reach this one."""
 
     def next_report(self) -> HostReport:
-        """What changed since the report before; its network revision in any case."""
+        """Returns the changes since the previous report, and always the network revision."""
 
     async def wait_report(self) -> None:
         """Returns when there is something new to report."""
 
     async def instructed(self, instruction: HostInstruction) -> None:
-        """Takes in what the leader says."""
+        """Applies an instruction from the leader."""
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
-        """The leader heard the report that was sent at that time (trio's clock); its clock said that since (0: not
-        told)."""
+        """Records that the leader received the report sent at `sent_s` (trio's clock). `leader_unix_ms` is a later
+        reading of the leader's clock, or 0 if it sent none."""
 
     def removed(self) -> None:
-        """The cluster does not know this host any more."""
+        """Signals that this host was removed from the cluster."""
 
 
 @dataclass
@@ -86,7 +86,7 @@ class _Session:
     sequence: int = 0  # of the last report
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
     news_sequence: int = 0  # of the last one that was more than a heartbeat
-    committed: trio.Event = field(default_factory=trio.Event)  # that one
+    committed: trio.Event = field(default_factory=trio.Event)  # set when that report is committed
     told_heartbeat_ms: int = 0  # by the leader
     shortened: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the wait for the next heartbeat
     instruction_count: int = 0
@@ -114,9 +114,9 @@ class LeaderConnection:
         host_count: Callable[[], int] = lambda: 0,
         relay_heard: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
-        """`known_leader`: from this host's own part in consensus; `candidates`: whom else to ask, the best first;
-        `host_count`: of the cluster, to go by until a leader has told the heartbeat; `relay_heard` gets the relay
-        between sites, as a host that knows the leader names it."""
+        """Takes `known_leader` from this host's own Raft node; `candidates` are other hosts to ask, best first.
+        `host_count` sets the heartbeat interval until a leader assigns one. `relay_heard` receives the id of the
+        relay between sites from the host that names the leader."""
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
@@ -163,8 +163,8 @@ class LeaderConnection:
                 await self._leader_changed()
 
     def _retry_s(self, failures: int) -> float:
-        """Random, since all hosts lose their leader at the same moment. Silence they notice at different times, and
-        have little time left then."""
+        """Returns a random delay, since all hosts lose their leader at once. After silence it is short: hosts notice
+        that at different times, and have little time left."""
         if self._lengthened_ms and (failures or not self._fell_silent):
             least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
@@ -173,7 +173,7 @@ class LeaderConnection:
         return random.uniform(least_s, most_s)  # noqa: S311
 
     def moved(self) -> None:
-        """This host has another address: the next session tells the leader."""
+        """Ends the session because this host's address has changed; the next session reports the new one."""
         self.error = MOVED
         self._scope.cancel()
 
@@ -217,7 +217,7 @@ class LeaderConnection:
             scope.cancel()
 
     async def _session(self, leader: Leader) -> bool:
-        """One session; whether the leader answered at all."""
+        """Runs one session, and returns whether the leader answered at all."""
         self.leader = leader
         session = _Session(self._open_line(leader), trio.move_on_after(self._silence_s_max))
         try:
@@ -269,7 +269,7 @@ class LeaderConnection:
             logger.info("session with the leader ended: it is silent")
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
-        """A shorter one holds at once, and a longer one from the report that tells the leader of it."""
+        """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
         self._told, session.told_heartbeat_ms = True, self._longer(instruction.heartbeat_ms)
         if session.told_heartbeat_ms < self._lengthened_ms:
             self._lengthened_ms = session.told_heartbeat_ms
@@ -308,14 +308,14 @@ class LeaderConnection:
             while report == heartbeat and await self._pulse(session):
                 report = await self._next_report(session, heartbeat)
             if self._host.address() != address:
-                # The session before hangs on the old one.
+                # The existing connection is bound to the old address.
                 self.error = MOVED
                 await self._peers.forget(self.leader.node_id if self.leader else "")
                 scope.cancel()
                 return
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
-        """When there is news and the last news is committed, or at the next heartbeat."""
+        """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
         now_s, beat_s = trio.current_time(), beat.due(self._heartbeat_s)
         with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
             await session.committed.wait()
@@ -330,7 +330,7 @@ class LeaderConnection:
         return report
 
     async def _pulse(self, session: _Session) -> bool:
-        """Whether the leader has taken a datagram in place of a heartbeat on the stream."""
+        """Sends a heartbeat datagram in place of one on the stream, and returns whether the leader acknowledged it."""
         sent_s = trio.current_time()
         if not session.pulse_key or sent_s < session.pulses_from_s:
             return False
@@ -349,6 +349,6 @@ class LeaderConnection:
         session.pulse_backoff.reset()
         session.silence.deadline = trio.current_time() + self._silence_s_max
         self._host.acknowledged(sent_s, answer.leader_unix_ms)
-        if session.instruction_count == pulse.instruction_count:  # else the stream has said something newer
+        if session.instruction_count == pulse.instruction_count:  # else the stream has delivered something newer
             await self._host.instructed(HostInstruction(cluster_network_revision=answer.cluster_network_revision))
         return True

@@ -1,4 +1,4 @@
-"""Where the leader of this host's session is now, as it said itself when its address changed."""
+"""Remembers the new address that the leader announced after its address changed."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import trio
 from daemon.agent.session.connection import Leader
 from proto.process.signals import Signal
 
-BELIEVED_S_MAX = 5.0  # until then its new address has come with the state
+BELIEVED_S_MAX = 5.0  # by then the new address has arrived with the cluster's state
 
 
 class MovedLeader:
-    """The last word of a leader about its place, for a while."""
+    """Holds a leader's last announced address for a short time."""
 
     def __init__(self) -> None:
         self._place: Leader | None = None
@@ -19,16 +19,16 @@ class MovedLeader:
         self._changed = Signal()
 
     def note(self, leader: Leader) -> None:
-        """The leader has told where it is."""
+        """Records the address that the leader announced."""
         self._place, self._until_s = leader, trio.current_time() + BELIEVED_S_MAX
         self._changed.set()
 
     def better(self, known: Leader | None) -> Leader | None:
-        """Where the leader is, as otherwise `known`; what it said counts as long as nobody else is known to lead."""
+        """Returns the announced address if it is recent and `known` is not another leader, and otherwise `known`."""
         if self._place is None or trio.current_time() > self._until_s:
             return known
         return self._place if known is None or known.node_id == self._place.node_id else known
 
     async def wait_changed(self) -> None:
-        """Returns when a leader has told a new place."""
+        """Returns when a leader has announced a new address."""
         await self._changed.next.wait()

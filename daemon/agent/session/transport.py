@@ -1,4 +1,4 @@
-"""What carries a host's session: gRPC and datagrams to another host, or plain calls where the host leads itself."""
+"""Carries a host's session: over gRPC and datagrams to another host, or by plain calls if this host is the leader."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ BROKEN = (grpc.aio.AioRpcError, grpc.aio.UsageError, ConnectionAbortedError, Ref
 
 
 class Transport(Protocol):
-    """Of one session. `read` and `write` raise one of BROKEN."""
+    """Carries one session. `read` and `write` raise one of BROKEN."""
 
     async def run(self) -> None:
-        """For as long as the session lasts; cancel it to end the session."""
+        """Runs as long as the session lasts; cancel it to end the session."""
 
     async def read(self) -> HostInstruction | None:
-        """None where the leader has ended the session."""
+        """Returns the next instruction, or None if the leader has ended the session."""
 
     async def write(self, report: HostReport) -> None: ...
 
     async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
-        """The leader's answer (daemon/node/rpc/heartbeats.py); None where none came in time."""
+        """Sends a heartbeat datagram (daemon/node/rpc/heartbeats.py), and returns the answer, or None on timeout."""
 
 
 class RemoteTransport:
-    """`stream`: a call of Host.Session."""
+    """Connects to a leader on another host. `stream` is a call of Host.Session."""
 
     def __init__(self, stream: Any, datagrams: ProbeSocket, address: str) -> None:
         self._stream, self._datagrams, self._address = stream, datagrams, address
@@ -60,7 +60,7 @@ class RemoteTransport:
 
 
 class LocalTransport:
-    """`serve` and `answer`: the leader's end of the session and of its pulses."""
+    """Connects to the leader in this process: `serve` handles the session, and `answer` its heartbeat datagrams."""
 
     def __init__(
         self, serve: Callable[[Receive, Send], Awaitable[None]], answer: Callable[[bytes], bytes | None]

@@ -1,7 +1,7 @@
-"""Who ran a task and is at its terminal: its start waits for them, and it ends when they go.
+"""Tracks the client attached to an interactive task: the start waits for it, and the task ends when it leaves.
 
-So nothing that a task writes is missed, and a client that is killed leaves no task behind. Nothing of it is kept: after
-a restart of the daemon nobody is attached to anything.
+So no output is missed, and a killed client leaves no task behind. Nothing is persisted: after a restart of the
+daemon, no client is attached.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import trio
 
 from daemon.agent.task_failure import TaskFailure
 
-ATTACH_S_MAX = 60.0  # from the container's making
+ATTACH_S_MAX = 60.0  # from the container's creation
 GONE = "who ran it has gone"
 
 
 @dataclass
 class Attachment:
-    """Of one task. `over`: nothing of it can be attached to any more, for the reason in `problem`."""
+    """Tracks one task's client. `over` is set when attaching is no longer possible, for the reason in `problem`."""
 
     made: trio.Event = field(default_factory=trio.Event)
     attached: trio.Event = field(default_factory=trio.Event)
@@ -33,11 +33,11 @@ class Attachments:
         self._tasks: dict[str, Attachment] = {}
 
     def of(self, task_id: str) -> Attachment:
-        """Whoever asks first makes it; `forget` ends it."""
+        """Returns the task's attachment, creating it on first use; `forget` ends it."""
         return self._tasks.setdefault(task_id, Attachment())
 
     async def wait_attached(self, task_id: str) -> None:
-        """The container is made. Raises TaskFailure where nobody comes, or they have gone again."""
+        """Marks the container as created and waits for a client. Raises TaskFailure if none comes, or it has left."""
         attachment = self.of(task_id)
         attachment.made.set()
         with trio.move_on_after(ATTACH_S_MAX) as waiting:
@@ -57,14 +57,14 @@ class Attachments:
             await attachment.gone.wait()
 
     def failed(self, task_id: str, problem: str, exit_code: int = 0) -> None:
-        """It could not start; who waits for it learns why."""
+        """Tells a waiting client why the task could not start."""
         attachment = self._tasks.get(task_id)
         if attachment is not None:
             attachment.problem, attachment.exit_code = problem, exit_code
             attachment.over.set()
 
     def forget(self, task_id: str) -> None:
-        """Nothing of the task is left."""
+        """Drops the attachment of a task that has been cleaned up."""
         attachment = self._tasks.pop(task_id, None)
         if attachment is not None:
             attachment.over.set()

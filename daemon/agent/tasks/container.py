@@ -1,4 +1,4 @@
-"""Starts, watches, stops and removes the container of a task: image, volumes, network and files around it."""
+"""Starts, watches, stops and removes a task's container, with its image, volumes, network and files."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ LISTEN_POLL_S_MAX = 0.5
 IDLE_POLL_S = 0.1
 ADMISSION_S_USUAL = 1.0
 LINGER_S = 1.2  # a first packet that got lost on its way here comes again after one second (RFC 6298)
-LINGER_ALONE_S = 0.3  # where nobody else serves, what is lost is lost
+LINGER_ALONE_S = 0.3  # when no other task serves, some requests are lost anyway
 SHIMS_MAX = 4  # of one service on a host
 LABEL_TASK = "fairway.task"
 LABEL_SERVICE = "fairway.service"
@@ -66,7 +66,7 @@ LABEL_TENANT = "fairway.tenant"
 
 
 class ContainerHost:
-    """The real `TaskHost` (runner.py) of this machine."""
+    """Implements `TaskHost` (runner.py) on this machine."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class ContainerHost:
             try:
                 return await self._try_start(task, progress)
             except (NotFound, AlreadyExists):
-                # The image has gone since it was looked for, or an earlier try left something half made.
+                # The image was removed since the check, or an earlier try left a half-created container.
                 self._images.doubt(task.image_digest)
                 await self._runtime.delete(task.meta.id)
                 return await self._try_start(task, progress)
@@ -164,7 +164,7 @@ class ContainerHost:
             async with network_maker(task, self._runtime) as make:
                 namespace = await self._network.create_task_network(task.meta.id, task.address, make)
         owner = network_owner(task, self._view)
-        around = spec if owner is task else filled(owner, self._view).spec.container  # names go with the network
+        around = spec if owner is task else filled(owner, self._view).spec.container  # DNS follows the network
         hostname = host_name(around, owner.meta.id)
         names, gateway = "", LOOPBACK
         if owner.spec.networks:
@@ -210,7 +210,7 @@ class ContainerHost:
         )
 
     async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
-        """The named ones. It waits for those whose data are missing."""
+        """Opens the task's named volumes, waiting for those whose data is missing."""
         opened = {}
         for name, volume_id in volume_ids(task, self._view).items():
             if (volume := self._view.volume(volume_id)) is None:
@@ -222,8 +222,8 @@ class ContainerHost:
     async def _mounts(
         self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
     ) -> tuple[BindMount | TmpfsMount, ...]:
-        """Volumes made ready; Docker's rule: a fresh volume begins with what the image has there. `shipped`: digest ->
-        where the project's files are."""
+        """Prepares the mounts. As in Docker, a fresh volume starts with the image's content at its mount point.
+        `shipped` maps digests to the paths of project files."""
         config = await self._runtime.images.config(task.image_digest)
         needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not needs:
@@ -259,7 +259,7 @@ class ContainerHost:
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 
     def _mounted_subpaths(self) -> dict[str, set[str]]:
-        """By volume id: the parts that tasks of this host mount, or are about to."""
+        """Returns the subpaths that tasks of this host mount, or are about to, by volume id."""
         found: dict[str, set[str]] = {}
         for task in self._view.tasks:
             parts = [mount for mount in task.spec.container.mounts if mount.subpath]
@@ -345,15 +345,14 @@ class ContainerHost:
             return await self._runtime.run_check(task_id, command, timeout_ms)
 
         async with trio.open_nursery() as nursery:
-            # One that was healthy when the daemon before this one ended stays so until a probe says otherwise.
+            # A task that was healthy under the previous daemon stays so until a probe says otherwise.
             before = objects.HEALTH_HEALTHY if known.ready else objects.HEALTH_STARTING
             nursery.start_soon(run_healthcheck, check, probe, note, before)
             await failed.wait()
             nursery.cancel_scope.cancel()
 
     async def _wait_listening(self, task: objects.Task, pid: int, report: Callable[[Readiness], None]) -> None:
-        """Until every TCP port that the service declares answers on the task's own address: no request finds it
-        closed."""
+        """Waits until every declared TCP port answers on the task's own address, so that no request is refused."""
         wanted = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port} - {0}
         if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
             return
@@ -370,7 +369,7 @@ class ContainerHost:
                 poll_s = min(poll_s * 1.5, LISTEN_POLL_S_MAX)
 
     async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
-        """Until this host's rules let others reach it: else one that hears of it first would be refused."""
+        """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""
         with trio.move_on_after(ADMISSION_S_USUAL) as usual:
             await self._admitted(task)
         if not usual.cancelled_caught:
@@ -408,7 +407,7 @@ class ContainerHost:
         return ended(task.meta.id, exit)
 
     async def _stop_signal(self, task: objects.Task) -> int | str:
-        """The service's own, else the image's, else SIGTERM."""
+        """Returns the service's stop signal, else the image's, else SIGTERM."""
         spec = task.spec.container
         try:
             return oci_spec.stop_signal(spec, await self._runtime.images.config(task.image_digest))
@@ -445,11 +444,11 @@ class ContainerHost:
 
 
 def shim_group(task: objects.Task) -> str:
-    """One shim serves several tasks of a service, which saves a process each; it makes them one after the other, so
-    there are as many as are made at a time. A version with another isolation does not share with the one before."""
+    """Returns the key of the task's shim. Tasks of a service share shims to save processes. A shim creates
+    containers serially, so there is one per concurrent start. Versions with different isolation do not share."""
     isolation = task.spec.container.isolation
     parts = [task.meta.tenant, task.app, task.service, str(task.slot % SHIMS_MAX), isolation.runtime]
-    return ":".join([*parts, "user" if isolation.user_namespace else ""])  # which no name has
+    return ":".join([*parts, "user" if isolation.user_namespace else ""])  # no name contains a colon
 
 
 def _populate(mounts: Sequence[PreparedMount], root: Path) -> None:
@@ -459,7 +458,7 @@ def _populate(mounts: Sequence[PreparedMount], root: Path) -> None:
 
 
 def ended(container_id: str, exit: ContainerExit) -> ObservedContainer:
-    """A container that has ended, as an observation."""
+    """Converts a container's exit into an observation."""
     return ObservedContainer(
         container_id,
         {},

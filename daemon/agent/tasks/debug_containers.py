@@ -1,7 +1,7 @@
-"""Toolbox containers beside tasks of this host: each shares the network, processes and IPC of one, and nothing else.
+"""Runs toolbox containers beside this host's tasks. Each shares only one task's network, processes and IPC.
 
-They belong to who asked for them, are no tasks of the cluster, and end with that client, with the task, or where a
-daemon of this host begins anew. The agent leaves what has LABEL_DEBUG to this module.
+They belong to the client that requested them and are not cluster tasks. They end with that client, with the task, or
+when the daemon restarts. The agent leaves containers with LABEL_DEBUG to this module.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class DebugContainers:
         self._open: set[str] = set()
 
     async def run(self) -> None:
-        """Removes those that nobody has any more, of an earlier daemon above all. Until cancelled."""
+        """Removes abandoned debug containers, mainly those of an earlier daemon, until cancelled."""
         while True:
             try:
                 for container in await self.runtime.list():
@@ -63,7 +63,7 @@ class DebugContainers:
             await beat.sleep(CLEAN_INTERVAL_S)
 
     async def make(self, start: ExecStart, progress: Callable[[str], None]) -> str:
-        """The id of a container that waits to be started; to be given to `remove`. Raises Refused, RuntimeFailure."""
+        """Creates a container, unstarted, and returns its id for a later `remove`. Raises Refused, RuntimeFailure."""
         if len(self._open) >= AT_ONCE_MAX:
             raise Refused(f"{AT_ONCE_MAX} tasks of this host are being debugged already", Kind.EXHAUSTED)
         available_bytes, _ = await trio.to_thread.run_sync(memory_bytes)
@@ -83,7 +83,7 @@ class DebugContainers:
         return container_id
 
     async def remove(self, container_id: str) -> None:
-        """Kills what runs in it; safe to repeat or cancel. What cannot be removed now is later."""
+        """Kills and removes the container; safe to repeat or cancel. If that fails, `run` removes it later."""
         with trio.move_on_after(REMOVE_S_MAX, shield=True):
             try:
                 await self.runtime.delete(container_id)
@@ -124,14 +124,14 @@ class DebugContainers:
                 await trio.sleep(POLL_INTERVAL_S)
 
     def _files(self, task_id: str) -> tuple[BindMount, ...]:
-        """The task's names and name servers; not its host name's file, which is as good as any."""
+        """Returns mounts of the task's files in /etc: resolv.conf, hosts and hostname."""
         folder = self._folders.found(task_id)
         return tuple(BindMount(folder / name, f"/etc/{name}") for name in NAMES if (folder / name).is_file())
 
 
 def spec_of(start: ExecStart) -> objects.ContainerSpec:
-    """What runs in it: the command that was asked for, or else the image's; as root, and able to look at the task's
-    processes (ptrace(2)), its files by /proc/1/root among that. Pure."""
+    """Returns the debug container's spec: the requested command or else the image's, as root by default, and able to
+    inspect the task's processes (ptrace(2)) and its files through /proc/1/root. Pure."""
     spec = objects.ContainerSpec(
         image=start.debug.image,
         tty=start.tty,

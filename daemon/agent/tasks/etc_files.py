@@ -1,4 +1,4 @@
-"""The small files that a task finds in /etc: resolv.conf, hosts, hostname."""
+"""Writes the small files that a task finds in /etc: resolv.conf, hosts, hostname."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ _FIXED_HOSTS = (
 
 @dataclass(frozen=True)
 class TaskFolders:
-    """Each has a folder for each task, by its id."""
+    """Names the two folders that hold a subfolder for each task id."""
 
     notes: Path  # in memory: what has been done for the task; an earlier version kept the files there, too
-    files: Path  # on the disk: root in a container may write to its files without end, and memory is everybody's
+    files: Path  # on disk: root in a container can grow these files without limit, and memory is shared
 
     def remove(self, task_id: str) -> None:
-        """Safe to repeat."""
+        """Removes the task's subfolders. Safe to repeat."""
         remove(self.notes / task_id)
         remove(self.files / task_id)
 
     def found(self, task_id: str) -> Path:
-        """Where the task's files are."""
+        """Returns the folder that holds the task's files."""
         path = self.files / task_id
         return path if path.is_dir() else self.notes / task_id
 
 
 def hosts_file(names: str, address: str, extra: Sequence[tuple[str, str]] = ()) -> str:
-    """Content of /etc/hosts, in Docker's order: fixed names, (name, address) of `extra`, the task by its `names`."""
+    """Returns /etc/hosts in Docker's order: fixed names, the (name, address) pairs of `extra`, the task's `names`."""
     lines = [*_FIXED_HOSTS, *(f"{target}\t{name}" for name, target in extra), f"{address}\t{names}"]
     return "\n".join(lines) + "\n"
 

@@ -1,7 +1,7 @@
-"""`post_start` and `pre_stop` of a task: processes in its container, beside its own.
+"""Runs a task's `post_start` and `pre_stop` hooks as extra processes in its container.
 
-A file beside those of the task's /etc says what has been done, since a daemon that comes back knows of no process that
-an earlier one began: a post_start hook may be begun again then, a pre_stop hook is not.
+Marker files record what has been done, since a restarted daemon knows nothing of the processes that an earlier one
+started. After a restart, a post_start hook may run again; a pre_stop hook does not.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ STOPPING = "pre_stop.begun"
 
 
 class TaskHooks:
-    """`folder`/ID has the files of a task."""
+    """Runs hooks, and keeps each task's marker files in `folder`/ID."""
 
     def __init__(self, runtime: Runtime, folder: Path) -> None:
         self._runtime = runtime
         self._folder = folder
 
     async def post_start(self, task: objects.Task) -> str:
-        """Runs them in order, unless that has been done; why one has failed, "" where all succeeded."""
+        """Runs the hooks in order unless they have already succeeded. Returns why one failed, or ""."""
         hooks = task.spec.container.post_start
         done = self._folder / task.meta.id / STARTED
         if not hooks or done.exists():
@@ -44,14 +44,14 @@ class TaskHooks:
             with trio.move_on_after(POST_START_S_MAX):
                 problem = await self._run(task, hook)
             if problem:
-                await trio.sleep(END_SEEN_S)  # who calls is cancelled where the container itself has ended
+                await trio.sleep(END_SEEN_S)  # the caller is cancelled if the container itself has exited
                 return f"post_start hook {_named(number, hook, len(hooks))} failed: {problem}"
         done.touch()
         return ""
 
     async def pre_stop(self, task: objects.Task, grace_ms: int) -> int:
-        """Runs them in order, within the grace period and unless an earlier stop has begun to; the milliseconds that
-        it took. One that fails stops nobody from stopping."""
+        """Runs the hooks in order within the grace period, unless an earlier stop started them, and returns the
+        milliseconds taken. A failed hook does not prevent the stop."""
         hooks = task.spec.container.pre_stop
         begun = self._folder / task.meta.id / STOPPING
         if not hooks or begun.exists():
@@ -68,7 +68,7 @@ class TaskHooks:
         return round(1000 * (trio.current_time() - began_s))
 
     async def _run(self, task: objects.Task, hook: objects.Hook) -> str:
-        """Why it failed; "" where it did not."""
+        """Runs one hook, and returns why it failed, or ""."""
         output = b""
         try:
             session = await self._runtime.exec(

@@ -1,7 +1,7 @@
-"""Init tasks: containers that run to their end, one after the other, before that of a task, with what it has.
+"""Runs init tasks: containers that run to completion, one after the other, before a task's main container.
 
-They have its mounts, network, limits, and log. Where the daemon ends in between, all of them run again from the first,
-as they do when the task is tried again: they must be able to bear that.
+They share its mounts, network, limits and log. If the daemon exits in between, or the task is retried, all of them
+run again from the first, so they must be idempotent.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class InitTasks:
                 raise TaskFailure(f"{name} ended with exit code {ended.exit_code}; fairway logs has what it said")
 
     async def remove(self, task: objects.Task) -> None:
-        """What is not there is fine."""
+        """Removes the task's init containers, if any exist."""
         for number in range(1, len(task.spec.container.init_tasks) + 1):
             await self._runtime.delete(log_ids.of_init(task.meta.id, number))
 
@@ -104,7 +104,7 @@ class InitTasks:
 
 
 def spec_of(container: objects.ContainerSpec, init: objects.InitTask) -> objects.ContainerSpec:
-    """The container's settings with another program."""
+    """Returns the main container's spec with the init task's overrides."""
     spec = objects.ContainerSpec()
     spec.CopyFrom(container)
     for name in ("entrypoint", "command", "tty", "stdin_open"):
@@ -113,7 +113,7 @@ def spec_of(container: objects.ContainerSpec, init: objects.InitTask) -> objects
         spec.entrypoint.CopyFrom(init.entrypoint)
     if init.HasField("command"):
         spec.command.CopyFrom(init.command)
-    if init.image:  # what is said of the user and the folder is said of the container's image
+    if init.image:  # the user and the working directory apply only to the main container's image
         spec.image, spec.user, spec.working_dir = init.image, "", ""
     spec.user = init.user or spec.user
     spec.working_dir = init.working_dir or spec.working_dir

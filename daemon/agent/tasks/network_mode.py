@@ -1,4 +1,4 @@
-"""What a task without networks has instead: its host's network, or nothing but a loopback."""
+"""Supports tasks without networks, which use the host's network or only a loopback."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ RESOLV_CONF = Path("/etc/resolv.conf")
 
 
 def address_within(task: objects.Task) -> str:
-    """Where what listens in the task is reached from within its network namespace."""
+    """Returns the address of the task's listeners as seen from within its network namespace."""
     return task.address if task.spec.networks else LOOPBACK
 
 
 def host_name(spec: objects.ContainerSpec, task_id: str) -> str:
-    """The container's host name: that of the host where it shares the host's network, as in Docker."""
+    """Returns the container's host name. As in Docker, it defaults to the host's if it shares the host's network."""
     return spec.hostname or (socket.gethostname() if spec.host_network else task_id[:12])
 
 
 def resolv_conf(spec: objects.ContainerSpec, path: Path = RESOLV_CONF) -> str:
-    """The host's own, or what the service says in its place; nobody can be asked without a network. Raises OSError."""
+    """Returns the host's resolv.conf with the service's overrides, or "" without a network. Raises OSError."""
     if not spec.host_network:
         return ""
     said = {

@@ -1,4 +1,4 @@
-"""What the tasks of this host may ask of it: by its own configuration and by what operators have allowed."""
+"""Checks tasks against this host's configuration and the permissions that operators have granted."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from storage.volumes import AllowedPaths
 
 
 class HostGuard:
-    """Asked before each start of a task, whatever the leader has found."""
+    """Checks permissions before each start of a task, regardless of the leader's own check."""
 
     def __init__(self, view: HostView, own: objects.HostPermissions) -> None:
         self._view = view
         self._own = own
 
     def check(self, task: objects.Task) -> None:
-        """Raises TaskFailure where the task asks for what it must not have."""
+        """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
         asker = Asker.of(task)
         lacking = refused(asks(task.spec.container), asker, task.node_id, self._own, permissions)
@@ -42,21 +42,21 @@ class HostGuard:
             raise TaskFailure(f"this host does not let it {words}")
 
     def confined(self, task: objects.Task) -> bool:
-        """Whether the task has Fairway's AppArmor profile if it names none."""
+        """Returns whether the task gets Fairway's AppArmor profile if it names none."""
         cluster = self._view.cluster
         return Asker.of(task).is_strict or (cluster is not None and confines(cluster))
 
     def is_isolated(self, task: objects.Task) -> bool:
-        """Whether its tenant is. Hosts hear of no other tenants."""
+        """Returns whether the task's tenant is isolated. A host's view contains only isolated tenants."""
         return any(item.tenant.meta.name == task.meta.tenant for _, item in self._view.items_of("tenant"))
 
     def own_log_receiver(self, task: objects.Task) -> bool:
-        """Whether the task's logs are sent even if their receiver turns out to be this host."""
+        """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
         ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
         return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
-        """The task's; in a rehearsal, its logs stay on this host."""
+        """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
         spec, cluster = task.spec.container, self._view.cluster
         if cluster is None or not cluster.rehearsal:
             return spec
@@ -67,7 +67,7 @@ class HostGuard:
         return spec
 
     def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
-        """CIDRs that count as this host for its log receiver: from here, the tasks of all tenants can be reached."""
+        """Returns CIDRs that count as this host for the log receiver, since the host can reach all tenants' tasks."""
         cluster = self._view.cluster
         return pools_of(cluster.network) if cluster is not None and Asker.of(task).is_strict else ()
 

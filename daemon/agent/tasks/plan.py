@@ -1,4 +1,4 @@
-"""The next step of one task on its host: a pure function of what is wanted and what is there."""
+"""Chooses the next step for one task from its desired and observed state. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from proto import objects_pb2 as objects
 
 
 class Step(enum.Enum):
-    """What the host does next; each is safe to repeat."""
+    """Names what the host does next; each step is safe to repeat."""
 
     START = "make image, volumes and network ready, create the container and start it"
     RESTART = "a kept task has ended while no leader is there: remove its container, wait, and start it again"
@@ -23,7 +23,7 @@ class Step(enum.Enum):
 
 
 class Container(enum.Enum):
-    """The state of a task's container as containerd knows it."""
+    """Names the state of a task's container in containerd."""
 
     ABSENT = "absent"
     CREATED = "created"
@@ -33,7 +33,7 @@ class Container(enum.Enum):
 
 @dataclass(frozen=True)
 class Observation:
-    """What is known of a task on its host."""
+    """Holds what a host knows of one of its tasks."""
 
     container: Container
     cleaned: bool  # container, network and files are known to be removed
@@ -49,7 +49,7 @@ RAN = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING, objects.TASK_STA
 def next_step(
     desired: objects.DesiredState.ValueType, state: objects.TaskState.ValueType, observed: Observation
 ) -> Step:
-    """`desired` and `state` as in proto Task; a task that the cluster no longer knows is desired STOPPED."""
+    """Returns the next step. `desired` and `state` are as in proto Task; an unknown task is desired STOPPED."""
     wanted = desired == objects.DESIRED_STATE_RUNNING and not observed.failing
     if wanted and observed.restarting:
         return Step.RESTART

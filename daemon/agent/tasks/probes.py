@@ -1,7 +1,7 @@
-"""Watches one task that has probes: start, live and ready, and its health check beside them.
+"""Runs one task's start, live and ready probes, together with its health check.
 
-All of them count together: a task is ready where it can be reached, its start probe has passed once, and its ready
-probe and health check pass; it is replaced where its start or live probe or its health check fails.
+A task is ready when it is reachable, its start probe has passed once, and its ready probe and health check pass. It
+is replaced when its start probe, live probe or health check fails.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Report = Callable[[Readiness], None]
 
 
 class TaskProbes:
-    """`known`: what a daemon before this one said of the task; it holds until a probe says otherwise."""
+    """Derives readiness from probes. `known`, the previous daemon's result, applies until a probe changes it."""
 
     def __init__(self, probes: objects.Probes, check: Check | None, way: Way, known: Readiness, report: Report) -> None:
         self._probes = probes
@@ -30,9 +30,9 @@ class TaskProbes:
         self._report = report
         self._was_ready = known.ready or known.health in SEEN_READY
         self._dead = ""  # why it is to be replaced
-        self._tolerated = ""  # what is wrong with a task that is kept
+        self._tolerated = ""  # what is wrong with a task that runs on despite being unhealthy
         self._failed = trio.Event()
-        self._waits: dict[str, str] = {}  # what keeps it from being ready, with words about it
+        self._waits: dict[str, str] = {}  # what keeps it from being ready -> message
         if probes.HasField("start") and not self._was_ready:
             self._waits["start"] = "its start probe has not passed yet"
         if not known.ready:
@@ -44,7 +44,7 @@ class TaskProbes:
         self._ready = ProbeState(None if not self._was_ready else known.ready)
 
     async def run(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
-        """Until the task is to be replaced. `wait_reachable` returns when others can reach it."""
+        """Probes until the task must be replaced. `wait_reachable` returns when others can reach the task."""
         self._tell()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._rollout_limits, wait_reachable)

@@ -1,4 +1,4 @@
-"""What a restore does to the tasks of a volume: which data they start on, and that no client meets half of them."""
+"""Gates a volume's tasks during a restore: picks the data they start on, and keeps clients from partial data."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Report = Callable[[Readiness], None]
 
 @dataclass
 class Stage:
-    """The new data of a volume, beside its old ones."""
+    """Describes a volume's restored data, staged beside the old data."""
 
     service_ids: frozenset[str]  # whose tasks start on them; others wait for the end of the restore
     folder: Path | None = None  # None: all tasks wait
@@ -31,7 +31,7 @@ class Stage:
 
 
 class RestoreGate:
-    """`held`: ids of the tasks that would be ready. `stages`: by volume id."""
+    """Holds back readiness. `held` has the ids of tasks that would otherwise be ready; `stages` is by volume id."""
 
     def __init__(self, view: HostView, open_volume: OpenVolume) -> None:
         self.held: set[str] = set()
@@ -59,7 +59,7 @@ class RestoreGate:
         return task.desired == DESIRED_STATE_RUNNING and task.service_id in stage.service_ids
 
     def end_checks(self, task_id: str) -> None:
-        """Of a held task that is about to load a dump and be replaced. They may fail meanwhile, which would stop it."""
+        """Stops the checks of a held task before it loads a dump and is replaced: a failure would stop it midway."""
         if task_id in self._checks:
             self._checks[task_id].cancel()
 
@@ -68,7 +68,7 @@ class RestoreGate:
         return any(uses(task, each) for each in restored)
 
     async def watch(self, task: Task, watch: Callable[[Report], Awaitable[None]], report: Report) -> None:
-        """Runs `watch`, and passes on what it reports."""
+        """Runs `watch` and forwards its reports, withholding readiness during a restore."""
         if not task.spec.container.mounts or not self._is_closed(task):
             await watch(report)
             return

@@ -1,7 +1,7 @@
-"""Carries one task of this host from assignment to removal: observe, plan (`step_plan`), apply, repeat.
+"""Drives one task of this host from assignment to removal: observe, plan (plan.py), apply, repeat.
 
-A task that ends has ended, and the leader decides about another; only a kept task is restarted, and only while no
-leader answers. A runner can be started at any point of a task's life, as it is after a restart of the daemon.
+A task that ends stays ended, and the leader decides on a replacement. Only a kept task is restarted, and only while
+no leader answers. A runner can start at any point of a task's life, as it does after a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ LINGER_S_MAX = 3.0  # for clients that are connected still
 MESSAGE_CHARACTERS_MAX = 500
 KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
-# Not ready any more by their status, and perhaps not withdrawn yet, when a daemon comes back to them.
+# A restarted daemon finds tasks in these states not ready, but perhaps not withdrawn yet.
 MAY_HAVE_CLIENTS = (objects.TASK_STATE_STOPPING, objects.TASK_STATE_LOST)
 
 
 @dataclass(frozen=True)
 class Readiness:
-    """Whether a running task may get traffic, and what to tell people about it."""
+    """Says whether a running task may get traffic, with a message for users."""
 
     ready: bool
     health: objects.Health.ValueType = NO_HEALTH
@@ -49,52 +49,53 @@ class Readiness:
 
 
 class TaskHost(Protocol):
-    """What a runner needs of its host; `container.py` has the real one."""
+    """Defines what a runner needs from its host; `container.py` implements it."""
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
-        """Makes everything ready and starts the container; its process id. Raises TaskFailure."""
+        """Prepares and starts the container, and returns its process id. Raises TaskFailure."""
 
     def keeps_data(self, task: objects.Task) -> bool:
-        """Whether a task that was started here has anonymous volumes."""
+        """Returns whether a task that was started here has anonymous volumes."""
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
-        """Watches readiness, which was `known` last, for as long as it runs and reports every change of it.
+        """Watches the task's readiness, starting from `known`, and reports every change.
 
-        Returns only where a health check has failed for good, or what was to be done once it had started.
+        Returns only if a health check has failed for good, a post_start hook has failed, or the attached client
+        left.
         """
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
-        """Signals the container, waits for its grace period, kills it; what is left when it has ended."""
+        """Signals the container, kills it after its grace period, and returns its final state."""
 
     async def losses(self, task: objects.Task) -> str:
-        """What a task that has ended leaves and nobody keeps, in words; empty where that is nothing of note."""
+        """Returns a message about data that is discarded with an ended task, or "" if there is none of note."""
 
     def fence_kill(self, task_id: str, /) -> FenceKill | None:
-        """Why the fence has acted against a task, if it has."""
+        """Returns why the fence killed a task, if it did."""
 
     async def clean_up(self, task: objects.Task) -> None:
-        """Removes container, network and files; what is not there is fine."""
+        """Removes the container, network and files, if they exist."""
 
     async def reset(self, task: objects.Task) -> None:
         """Removes container and network for another start. Data and secrets stay."""
 
     def linger_s(self, task: objects.Task) -> float:
-        """For how long a connection that was balanced before the withdrawal may still be on its way to the task."""
+        """Returns how long a connection that was balanced before the withdrawal may still take to arrive."""
 
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
         """Returns when no client is connected to the task any more."""
 
     def withdrawn(self, task_id: str) -> bool:
-        """Whether no balancer of a host that is up sends new connections to the task."""
+        """Returns whether the balancers of all live hosts have stopped sending new connections to the task."""
 
     def changed(self) -> trio.Event:
-        """Set at the next change of what `withdrawn` says."""
+        """Returns an event that is set when the result of `withdrawn` may have changed."""
 
 
 class TaskRunner:
-    """One task; `update` and `observe` feed it, `run` does the work until nothing is left."""
+    """Manages one task: `update` and `observe` feed it, and `run` does the work until the task is cleaned up."""
 
     def __init__(
         self,
@@ -126,12 +127,12 @@ class TaskRunner:
         self._restart: Restart | None = None  # that is due
         self._attempt = task.attempt
         self._withdrawn = False
-        # This host's own balancer, for one, may send to it still: what the status says of it is news to it as well.
+        # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
 
     def update(self, task: objects.Task | None) -> None:
-        """What the cluster wants now; None: it no longer knows the task, so it must stop."""
+        """Sets the desired state. None means that the cluster no longer knows the task, so it must stop."""
         desired = objects.DESIRED_STATE_STOPPED if task is None else task.desired
         if task is not None:
             self.task = task
@@ -141,7 +142,7 @@ class TaskRunner:
             self._wake.set()
 
     def _report_if_misjudged(self) -> None:
-        """While this host was away, the cluster may have given the task up, or marked it as not ready."""
+        """Reports again if the cluster marked the running task as lost or not ready while this host was away."""
         absence, judged = self.task.absence, self.task.status
         lost = absence.resumable and not absence.reported.state
         doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
@@ -154,7 +155,7 @@ class TaskRunner:
 
     @property
     def _may_restart(self) -> bool:
-        """Its state then stays RUNNING until it has ended for good: the leader takes no step backwards."""
+        """Returns whether the host may restart the task. It then stays RUNNING: the leader never moves a state back."""
         wanted = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
         return self._restarts is not None and wanted and not self._stopped_for_disk
 
@@ -163,13 +164,13 @@ class TaskRunner:
         return self.status.HasField("disk_stop")
 
     def stop_for_disk(self, stop: DiskStop) -> None:
-        """The task is to fail for what it has written, however its container ends. It must not have ended yet."""
+        """Fails the task for its disk usage, however its container exits. The task must not have ended yet."""
         self.status.disk_stop.CopyFrom(stop)
         self._reported(self)
         self._wake.set()
 
     def end_for_operator(self, grace_ms: int) -> bool:
-        """The task is to end, as if by itself; False where it does not run. `grace_ms` 0: as its service says."""
+        """Ends the task as if by itself, or returns False if it is not running. `grace_ms` 0 uses the service's."""
         if self.status.state != objects.TASK_STATE_RUNNING or self._container is not Container.RUNNING:
             return False
         self._ended_by_operator, self._grace_ms = True, grace_ms
@@ -177,7 +178,7 @@ class TaskRunner:
         return True
 
     def observe(self, container: ObservedContainer | None) -> None:
-        """What containerd says of the task's container now; None: it has none."""
+        """Records the container's current state in containerd; None means that there is no container."""
         before = self._container
         self._observed = container
         self._container = Container.ABSENT if container is None else Container(_state(container))
@@ -187,7 +188,7 @@ class TaskRunner:
             self._wake.set()
 
     def observe_listed(self, container: ObservedContainer | None) -> None:
-        """What a listing says, which may be older than a step that is under way: only news of an end count."""
+        """Records a state from a listing. That may predate the current step, so only an exit or removal counts."""
         if self._container is Container.RUNNING and (container is None or container.state == "stopped"):
             self.observe(container)
 
@@ -442,7 +443,7 @@ def _state(container: ObservedContainer) -> str:
 
 
 def _innermost(error: BaseException) -> BaseException:
-    """What was raised within nurseries."""
+    """Unwraps an exception from the exception groups of nurseries."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error

@@ -1,7 +1,7 @@
-"""What the next daemon must know of a task, and containerd cannot tell it.
+"""Saves the task state that the next daemon needs and cannot get from containerd.
 
-A container without a process looks the same before its start and during its removal. The notes are in memory: they
-outlive the daemon, and after a power cut none is left that might be out of date.
+A container without a process looks the same before its start and during its removal. The files are in memory: they
+outlive the daemon, and no stale ones survive a power cut.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ class SavedTaskState:
     folder: Path  # `TaskFolders.notes`
 
     def note_making(self, task_id: str) -> None:
-        """Before its container is made. Raises OSError."""
+        """Marks the task as unstarted, before its container is created. Raises OSError."""
         (self.folder / task_id).mkdir(parents=True, exist_ok=True)
         (self.folder / task_id / _UNSTARTED).touch()
 
     def note_starting(self, task_id: str) -> None:
-        """Before its program may run. Raises OSError."""
+        """Clears the unstarted mark, before the task's program may run. Raises OSError."""
         (self.folder / task_id / _UNSTARTED).unlink(missing_ok=True)
 
     def unstarted(self, task_id: str) -> bool:
-        """Whether its container, if it has one, is known not to have run its program."""
+        """Returns whether the task's container, if it has one, is known not to have run its program."""
         return (self.folder / task_id / _UNSTARTED).exists()
 
     def note_end(self, task_id: str, status: TaskStatus) -> None:
-        """Before its container is removed. A failure is logged: the task goes all the same."""
+        """Saves the final status before the container is removed. A failure is only logged."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True)  # a reboot removes it
             (self.folder / f"{task_id}{_END}").write_bytes(status.SerializeToString())
@@ -48,7 +48,7 @@ class SavedTaskState:
             logger.warning("how task %s ended cannot be noted: %s", task_id, error)
 
     def end(self, task_id: str) -> TaskStatus | None:
-        """How it ended; None where that was not noted."""
+        """Returns the task's final status, or None if none was saved."""
         try:
             status = TaskStatus.FromString((self.folder / f"{task_id}{_END}").read_bytes())
         except (OSError, DecodeError):
@@ -56,7 +56,7 @@ class SavedTaskState:
         return status if status.state in ENDED else None
 
     def keep_ends(self, task_ids: Collection[str]) -> None:
-        """Forgets the ends of all other tasks. Raises OSError."""
+        """Deletes the final statuses of all other tasks. Raises OSError."""
         for path in self.folder.glob(f"*{_END}"):
             if path.stem not in task_ids:
                 path.unlink()

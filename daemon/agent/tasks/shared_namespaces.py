@@ -1,4 +1,4 @@
-"""What of another task of this host a task is to share, and waiting until that runs."""
+"""Finds the namespaces that a task shares with another task of this host, and waits until that task runs."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from runtime.model import Joins
 from runtime.oci import joined_namespaces as joining
 from runtime.runtime import Runtime
 
-WAIT_S_MAX = 60.0  # it runs already where this host is told to start the other one
+WAIT_S_MAX = 60.0  # the owner normally runs before this host is told to start the sharing task
 POLL_INTERVAL_S = 0.1
 
 
 def joined_by(task: objects.Task) -> Joins | None:
-    """None: its namespaces are its own."""
+    """Returns the namespaces that the task joins, or None if all are its own."""
     sharing = task.spec.container.sharing
     if not task.shares_with:
         return None
@@ -30,13 +30,13 @@ def joined_by(task: objects.Task) -> Joins | None:
         (joining.PROCESSES, sharing.processes),
         (joining.IPC, sharing.ipc),
         (joining.NETWORK, task.spec.container.network_of),
-        (joining.USERS, task.spec.container.isolation.user_namespace),  # which has the say over the others
+        (joining.USERS, task.spec.container.isolation.user_namespace),  # it owns the other namespaces
     )
     return Joins(task.shares_with, tuple(kind for kind, said in wanted if said))
 
 
 def network_owner(task: objects.Task, view: HostView) -> objects.Task:
-    """The task whose network it is in: itself, or the one that it shares it with."""
+    """Returns the task that owns this task's network, which may be the task itself."""
     if not task.spec.container.network_of:
         return task
     return next((each for each in view.tasks if each.meta.id == task.shares_with), task)
@@ -44,7 +44,7 @@ def network_owner(task: objects.Task, view: HostView) -> objects.Task:
 
 @asynccontextmanager
 async def network_maker(task: objects.Task, runtime: Runtime) -> AsyncIterator[Callable[[Path], None] | None]:
-    """What makes its network namespace; None: any may be its own. Raises RuntimeFailure."""
+    """Yields the function that creates the task's network namespace, or None if any will do. Raises RuntimeFailure."""
     if not task.shares_with or not task.spec.container.isolation.user_namespace:
         yield runtime.network_maker(task.spec.container)
         return
@@ -53,7 +53,7 @@ async def network_maker(task: objects.Task, runtime: Runtime) -> AsyncIterator[C
 
 
 async def wait_for_owner(task: objects.Task, view: HostView, runtime: Runtime, progress: Callable[[str], None]) -> None:
-    """Until the task whose namespaces it is to share runs. Raises TaskFailure, RuntimeFailure."""
+    """Waits until the task whose namespaces this one shares is running. Raises TaskFailure, RuntimeFailure."""
     if not task.shares_with:
         return
     name = f"{owner_name(task.spec)}.{task.slot}, whose {format_shared(task.spec)} it shares"

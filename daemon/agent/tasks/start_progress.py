@@ -1,4 +1,4 @@
-"""The step that a starting task is at. Each report is a write to the store, so only steps that last are reported."""
+"""Reports the current step of a starting task. Each report is a write to the store, so short steps are skipped."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ REPORT_INTERVAL_S = 2.0
 
 
 class StartProgress:
-    """`note` every step; `run` passes on the latest one from time to time."""
+    """Records every step through `note`, while `run` periodically forwards the latest one."""
 
     def __init__(self, report: Callable[[str], None]) -> None:
         self._report = report
@@ -21,7 +21,7 @@ class StartProgress:
         self._step = step
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reports until cancelled."""
         reported = ""
         await trio.sleep(FIRST_REPORT_S)
         while True:

@@ -12,7 +12,7 @@ from spec.templates import TemplateError
 
 
 def filled(task: objects.Task, view: HostView) -> objects.Task:
-    """The task as its container is made of it. Raises TaskFailure."""
+    """Returns the task with its templates expanded. Raises TaskFailure."""
     node = view.node(task.node_id)
     try:
         return filled_task(task, node.meta.name if node is not None else platform.node(), platform.machine())

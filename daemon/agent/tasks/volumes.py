@@ -1,4 +1,4 @@
-"""What volumes add to a task's container. daemon/agent/volumes/ opens the named ones."""
+"""Adds volumes to a task's container. daemon/agent/volumes/ opens the named ones."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class TaskVolume:
         return Can.FILES not in capabilities(self.volume.storage)
 
     def set_owner(self) -> None:
-        """Of the top folder alone; blocking."""
+        """Sets the owner of the top folder only. Blocks."""
         if self.volume.storage.owner:
             user, group = map(int, self.volume.storage.owner.split(":"))
             os.chown(self.path, user, group, follow_symlinks=False)
@@ -45,7 +45,7 @@ OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[Ta
 
 
 def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
-    """The ids of a task's named volumes, by the names that it has for them."""
+    """Returns the ids of a task's named volumes, by the names that the task uses."""
     names, app = named_volumes(task.spec), (task.meta.tenant, task.app)
     own = (each for each in (view.volumes if names else ()) if each.meta.name in names)
     return {each.meta.name: each.meta.id for each in own if (each.meta.tenant, each.app) == app} | {
@@ -54,7 +54,7 @@ def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
 
 
 def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
-    """In a sandbox, mounts cannot be compared: a whole volume is then only checked before it is mounted."""
+    """Converts a mount for the runtime. A sandbox hides its mounts, so a whole volume is only checked beforehand."""
     if mount.source is None:
         return TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
     compared = mount.exposed or not any(name in runtime for name in _SANDBOXES)
@@ -63,7 +63,7 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
 
 
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
-    """Adds the devices and the fencing number. `opened`: by the names that the task has for them."""
+    """Adds the devices and the fencing number. `opened` is keyed by the task's names for its volumes."""
     if not any(each.volume.HasField("claim") for each in opened.values()):
         return request
     spec, devices = objects.ContainerSpec(), []

@@ -1,1 +1,1 @@
-"""What the tasks, disks and volumes of one host use: the one collector, and its samples."""
+"""Collects the resource usage of one host's tasks, disks and volumes."""

@@ -36,7 +36,7 @@ Listener = Callable[[UsageSample], None]
 
 
 class UsageCollector:
-    """One per host. `latest` is None until the first sample."""
+    """Samples the usage of one host. `latest` is None until the first sample."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class UsageCollector:
         view.status_watchers.append(self._status_changes)
 
     def subscribe(self, listener: Listener) -> None:
-        """`listener` gets every sample, on the event loop: it must be quick."""
+        """Calls `listener` with every sample. It runs on the event loop, so it must be quick."""
         self._listeners.append(listener)
 
     async def next_sample(self) -> UsageSample:
@@ -74,7 +74,7 @@ class UsageCollector:
         return self.latest
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Samples until cancelled."""
         while True:
             self.latest = sample = await self._sample()
             self._sampled.set()
@@ -86,7 +86,7 @@ class UsageCollector:
             await beat.sleep(INTERVAL_S)
 
     async def look(self) -> UsageSample:
-        """The counters of this moment, without rates or events. Callers who come together share one."""
+        """Returns the current counters, without rates or events. Concurrent callers share one reading."""
         async with self._looking:
             if self._looked is None or not 0 <= clock.monotonic_s() - self._looked.monotonic_s < SAMPLE_REUSED_S:
                 self._looked = await self._poll()
@@ -138,7 +138,7 @@ class UsageCollector:
         return self._system.counters(), found, clock.monotonic_s(), clock.unix_ms()
 
     def _status_changes(self, task: objects.Task, status: objects.TaskStatus) -> None:
-        """A task can start and end between two samples."""
+        """Counts restarts and OOM kills when a task ends, since it can start and end between two samples."""
         if status.state not in _ENDED or task.status.state in _ENDED or task.meta.id in self._ended:
             return
         self._ended.add(task.meta.id)

@@ -1,4 +1,4 @@
-"""What the collector finds at one look, and the rates between two looks. Pure."""
+"""Defines usage samples, and computes the rates between two of them. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from runtime.inside.usage import Counters, Traffic
 
 
 class Slot(NamedTuple):
-    """A task's place, which the task that replaces it has too. Two tasks have it at once during some updates."""
+    """Identifies a replica across task replacements. Two tasks share a slot during some updates."""
 
     tenant: str
     app: str
@@ -20,7 +20,7 @@ class Slot(NamedTuple):
 
 
 class Rates(NamedTuple):
-    """Means since the previous sample."""
+    """Holds the averages since the previous sample."""
 
     cpu_cores: float = 0.0
     received_bytes_per_s: float = 0.0
@@ -38,12 +38,12 @@ class TaskSample:
     started_unix_ms: int
     cpu_limit_cores: float  # 0: none
     counters: Counters
-    rates: Rates | None  # None at the daemon's first look at a task that has run for a while
+    rates: Rates | None  # None in the daemon's first sample of a task that has run for a while
 
 
 @dataclass(frozen=True, slots=True)
 class VolumeSample:
-    """Of a mounted volume with a file system of its own. A plain folder shares one of the host's disks."""
+    """Describes a mounted volume with its own file system. A plain folder counts towards one of the host's disks."""
 
     volume_id: str
     tenant: str
@@ -64,12 +64,12 @@ class UsageSample:
     unix_ms: int
     monotonic_s: float
     host: HostCounters
-    host_rates: Rates | None  # None at the first look
+    host_rates: Rates | None  # None in the first sample
     tasks: Sequence[TaskSample] = ()  # those that run
     volumes: Sequence[VolumeSample] = ()
     # Since the previous sample, also of tasks that no sample has seen:
     oom_kills: Mapping[Slot, int] = field(default_factory=dict)  # processes killed, whether or not the task went on
-    restarts: Mapping[Slot, int] = field(default_factory=dict)  # tasks that ended unasked, but for successful jobs
+    restarts: Mapping[Slot, int] = field(default_factory=dict)  # tasks that ended unasked, except successful jobs
 
 
 def task_rates(before: Counters, after: Counters, seconds: float) -> Rates:
@@ -98,6 +98,6 @@ def host_rates(before: HostCounters, after: HostCounters, seconds: float) -> Rat
 def _growth(
     before: Mapping[str, Traffic | DeviceCounters], after: Mapping[str, Traffic | DeviceCounters], names: Iterable[str]
 ) -> list[int]:
-    """Of the devices that were there both times."""
+    """Sums the growth of each named counter over the devices that are in both samples."""
     both = before.keys() & after.keys()
     return [sum(max(getattr(after[key], name) - getattr(before[key], name), 0) for key in both) for name in names]

@@ -1,1 +1,1 @@
-"""Volumes with a claim: their primaries and copies on a host, and the leases on the leader."""
+"""Manages the volumes on a host: their primaries, copies and leases."""

@@ -35,11 +35,11 @@ class HostVolumes:
         self._from_saved: dict[str, Volume] = {}  # that kept tasks need before a leader was heard
 
     def changed(self) -> None:
-        """The view has."""
+        """Signals that the view has changed."""
         self._changed.set()
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
-        """It stays mounted until nothing of the task is left. Raises StorageFailure."""
+        """Mounts a volume for a task, until that task is cleaned up. Raises StorageFailure."""
         name = f"volume {volume.meta.name}"
         task = self.host.view.item(f"task/{task_id}")
         if not self.host.view.complete and task is not None and is_kept(task.task.spec) and _stays_here(volume):
@@ -52,7 +52,7 @@ class HostVolumes:
             raise StorageFailure(f"{name}: {error}") from error
 
     def fence_kill(self, task_id: str) -> FenceKill | None:
-        """Why the fence has killed a task, if it has."""
+        """Returns why the fence killed a task, if it did."""
         holds = self.host.holds
         for volume_id in [name for name, (until_s, _) in holds.leases().items() if until_s is not None]:
             if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
@@ -62,7 +62,7 @@ class HostVolumes:
         return None
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Runs until cancelled."""
         host, seen = self.host, None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host.disks.run, self._wake_all)
@@ -112,7 +112,7 @@ class HostVolumes:
         nursery.start_soon(self._keep, volume_id)
 
     def _follow_claims(self) -> None:
-        """A claim that has expired is among them: its tasks may run on until a copy takes over."""
+        """Passes the leased claims to the renewer, even expired ones: their tasks may run until a copy takes over."""
         own = (each for each in self._wanted.values() if each.node_id == self.host.node_id and each.claim.lease_ms)
         leased = [each for each in own if each.claim.state != Claim.STATE_RELEASED]
         self._leased = {each.meta.id: each.claim for each in leased}
@@ -124,7 +124,7 @@ class HostVolumes:
                 self.renewer.renew_now()
 
     def _key(self, volume: Volume) -> tuple[object, ...]:
-        """A role lasts as long as this is the same."""
+        """Returns the identity of a role: the role is replaced when this changes."""
         copy = copy_on(volume, self.host.node_id)
         return volume.node_id, volume.claim.number, copy and (copy.id, copy.discard)
 
@@ -132,7 +132,7 @@ class HostVolumes:
         return volume_id in self._wanted and self._wanted[volume_id].node_id == self.host.node_id
 
     async def _keep(self, volume_id: str) -> None:
-        """One role after the other."""
+        """Runs a volume's successive roles."""
         host = self.host
         while True:
             if not self._is_own(volume_id):
@@ -158,7 +158,7 @@ class HostVolumes:
                     await trio.sleep(POLL_INTERVAL_S)
                     continue
                 if isinstance(role, Primary):
-                    with contextlib.suppress(StorageFailure):  # its mounts go all the same
+                    with contextlib.suppress(StorageFailure):  # its mounts are removed anyway
                         await role.driver.unmount()
                 await holds.drop(role.id)
             except Exception as error:
@@ -166,7 +166,7 @@ class HostVolumes:
                 await trio.sleep(RETRY_S)
 
     async def _follow_leases(self) -> None:
-        """Tells the roles what the renewer has changed."""
+        """Wakes the roles whose leases the renewer has changed."""
         known: dict[str, tuple[bool, Terms | None]] = {}
         while True:
             await self.renewer.answered()
@@ -184,7 +184,7 @@ class HostVolumes:
 
 
 def _stays_here(volume: Volume) -> bool:
-    """No other host can take it over, and nothing was asked of it that a saved view would have done twice."""
+    """Returns whether no other host can take the volume over, and a saved view would repeat no operation on it."""
     asked = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
     busy = asked or volume.removing or volume.discard
     return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

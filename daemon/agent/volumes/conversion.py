@@ -1,4 +1,4 @@
-"""The steps of `volume convert` on the volume's host. storage/conversion.py does the work."""
+"""Runs the steps of `volume convert` on the volume's host. storage/conversion.py does the work."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from storage.drivers.driver import Driver
 
 
 def _other(role: Role) -> Driver:
-    """For the new storage; once that is the volume's, only its folder counts, which is the old one."""
+    """Returns the driver of the new storage. After the switch only its folder matters, which is then the old one."""
     volume = role.volume
     other = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
     other.claim.CopyFrom(Claim(number=volume.claim.number))
@@ -18,18 +18,18 @@ def _other(role: Role) -> Driver:
 
 
 async def copy(role: Role) -> None:
-    """Of a volume that is mounted and unused."""
+    """Copies a mounted, unused volume into its new storage."""
     await conversion.copy_into(role.driver, _other(role), role.volume.conversion.id)
 
 
 async def finish(role: Role) -> None:
-    """Puts the new data in place, if the cluster has switched to them."""
+    """Puts the new data in place, if the cluster has switched to it."""
     if role.volume.conversion.copied:
         await conversion.replace_old(_other(role).folder, role.driver, role.volume.conversion.id)
 
 
 async def discard(role: Role) -> None:
-    """Before a volume is deleted: leaves none of its data outside its own folder."""
+    """Removes any data outside the volume's own folder, before the volume is deleted."""
     await finish(role)
     if role.volume.HasField("conversion") and not role.volume.conversion.copied:
         await conversion.discard(_other(role))

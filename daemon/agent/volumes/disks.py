@@ -1,4 +1,4 @@
-"""This host's pools and CSI drivers: describes them to the cluster, and gives each volume its driver."""
+"""Reports this host's pools and CSI drivers to the cluster, and gives each volume its driver."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500m
 
 
 def mounts_folder(config: Config) -> Path:
-    """Beside the run folder, which is deleted with all that is below it."""
+    """Returns the folder of volume mounts. It is beside the run folder, because that is deleted recursively."""
     run = config.host.run_folder
     return run.with_name(f"{run.name}-volumes")
 
@@ -54,7 +54,7 @@ def holds_of(config: Config) -> Holds:
 
 
 async def unmount_all(holds: Holds) -> None:
-    """Of a host without tasks. Its fence ends then."""
+    """Unmounts all volumes of a host that has no tasks. Its fence then exits."""
     for volume_id in list(holds):
         try:
             await holds.drop(volume_id)
@@ -74,10 +74,10 @@ class Disks:
         self._described: HostStorage | None = None
         self.set_aside_count = 0  # of folders, since the start
         self._unused: Sequence[UnusedData] = ()
-        self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a disk that hangs keeps its one
+        self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a hung disk blocks just one
 
     def driver(self, volume: Volume, pool: str) -> Driver:
-        """Raises StorageFailure where this host has no such pool."""
+        """Returns the volume's driver. Raises StorageFailure if this host has no such pool."""
         place, kind = self._places.get(pool or DEFAULT_POOL), volume.storage.driver
         if place is None:
             raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
@@ -94,7 +94,7 @@ class Disks:
         return makers.get(volume.storage.driver, Local)
 
     async def find(self, volume_id: str) -> VolumeFind:
-        """The newest data of a volume in any pool. A disk that fails or hangs has none."""
+        """Returns the newest data of a volume in any pool, skipping disks that fail or hang."""
         found = [VolumeFind()]
         for name, place in self._places.items():
             with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
@@ -104,7 +104,7 @@ class Disks:
         return max(found, key=lambda each: (each.kind, each.claim))
 
     async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
-        """In all pools. A disk that fails or hangs has none."""
+        """Returns the unused data in all pools, skipping disks that fail or hang."""
         found: list[UnusedData] = []
         for name, place in self._places.items():
             with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError):
@@ -125,12 +125,12 @@ class Disks:
             self._reports.storage(storage)
 
     def check(self, pool: str) -> None:
-        """Raises StorageFailure where its disk fails."""
+        """Raises StorageFailure if the pool's disk is failing."""
         if pool in self._pools and self._pools[pool].problem:
             raise StorageFailure(f"its pool {pool} fails: {self._pools[pool].problem}")
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Until cancelled. `changed`: a pool has begun or ceased to fail."""
+        """Polls the pools until cancelled, and calls `changed` when one fails or recovers."""
         with contextlib.suppress(OSError):  # the description says why
             await trio.Path(self._config.volumes_folder).mkdir(mode=0o711, parents=True, exist_ok=True)
         while True:

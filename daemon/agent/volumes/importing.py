@@ -23,12 +23,12 @@ from storage.volumes import LocalVolumes
 
 T = TypeVar("T")
 
-IMPORTS_MAX = 4  # at once; restores take turns of their own
+IMPORTS_MAX = 4  # at once; restores have their own limit
 Receive = Callable[[], Awaitable[bytes | None]]
 
 
 class VolumeImports:
-    """Of one host. A volume that a task uses, or that holds data which is not to be replaced, is left as it is."""
+    """Imports archives into volumes. It refuses a volume that is in use, or has data that is not to be replaced."""
 
     def __init__(self, volumes: LocalVolumes, view: HostView, serving: VolumeServing) -> None:
         self._serving = serving
@@ -39,7 +39,7 @@ class VolumeImports:
         volumes.forget_imports()
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
-        """`receive` gives the archive's bytes, b"" at its end, None where it broke off. Raises Refused."""
+        """Imports an archive. `receive` returns its bytes, b"" at the end, or None if it broke off. Raises Refused."""
 
         async def unpack(path: Path) -> messages.ImportVolumeReply:
             blocking = functools.partial(volume_import.unpack_beside, path, _Incoming(receive))
@@ -52,11 +52,11 @@ class VolumeImports:
             return await self.fill(target, unpack)
 
     async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[T]]) -> T:
-        """`unpack` gets the volume's folder, and puts the new data beside it (storage/volume_import.py)."""
+        """Swaps in the data that `unpack` puts beside the volume's folder (storage/volume_import.py)."""
         async with self.beside(target) as path:
             self._check(target, volume_import.holds_data(path))
             done = await unpack(path)
-            # Nothing else runs between this look at the tasks and the renaming: a later task mounts the new data.
+            # Nothing else runs between this check of the tasks and the rename: a later task mounts the new data.
             self._check(target, volume_import.holds_data(path))
             volume_import.put_in_place(path, target.replace)
             with trio.CancelScope(shield=True):
@@ -65,7 +65,7 @@ class VolumeImports:
 
     @contextlib.asynccontextmanager
     async def beside(self, target: messages.VolumeTarget) -> AsyncIterator[Path]:
-        """The volume's folder, for one user at a time. What is beside it in the end is removed. Raises Refused."""
+        """Yields the volume's folder to one caller at a time, then removes what is staged beside it. Raises Refused."""
         name = f"volume {target.app}/{target.volume}"
         if target.volume_id in self._under_way:
             raise Refused(f"{name} is already being filled", Kind.NOT_POSSIBLE)
@@ -106,7 +106,7 @@ class VolumeImports:
 
 
 class _Incoming:
-    """What a thread reads of a stream that belongs to trio."""
+    """Lets a thread read a stream that belongs to trio."""
 
     def __init__(self, receive: Receive) -> None:
         self._receive = receive

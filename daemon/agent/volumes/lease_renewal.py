@@ -39,11 +39,11 @@ class RenewalThread:
         self._due = threading.Event()
 
     def start(self, step: Callable[[], float | None]) -> None:
-        """`step` returns the seconds until the next one, or None to end the thread."""
+        """Starts the thread. `step` returns the seconds until its next call, or None to end the thread."""
         threading.Thread(target=self._repeat, args=(step,), name="leases", daemon=True).start()
 
     def wake(self) -> None:
-        """The next step follows at once."""
+        """Runs the next step at once."""
         self._due.set()
 
     def _repeat(self, step: Callable[[], float | None]) -> None:
@@ -57,7 +57,7 @@ class RenewalThread:
 
 
 class Renewer:
-    """The public methods are for the main thread. `holds.lock` guards the plan."""
+    """Renews leases. Its public methods are for the main thread, and `holds.lock` guards the plan."""
 
     def __init__(self, holds: Holds, peers: Peers, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self._holds = holds
@@ -103,7 +103,7 @@ class Renewer:
                 await self._extended.wait()
 
     async def run(self) -> None:
-        """Until cancelled. Tells the thread who leads, and that the daemon is alive."""
+        """Tells the thread who leads and that the daemon is alive, until cancelled."""
         started = False
         try:
             while True:
@@ -125,7 +125,7 @@ class Renewer:
             self._thread.wake()
 
     def _renew(self) -> float | None:
-        """One step of the thread."""
+        """Runs one step of the thread."""
         if self._stopped:
             self._close_channels(clock.boot_s())
             return None
@@ -172,7 +172,7 @@ class Renewer:
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[None]:
-        """Passes changes of the plan on to the fence and to the main thread."""
+        """Forwards changes of the plan to the fence and to the main thread."""
         with self._holds.lock:
             before = self._holds.leases()
             yield

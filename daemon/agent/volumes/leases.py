@@ -1,8 +1,9 @@
-"""How long this host may write to its volumes, and whom it asks for more time. Pure: `now_s` is `clock.boot_s`.
+"""Decides how long this host may write to its volumes, and whom to ask for more time. Pure: `now_s` is
+`clock.boot_s`.
 
-The leader starts a lease, and names the *successors*: the hosts that could take the volume over. While the leader does
-not answer, the lease is extended as far as every successor has promised to wait (promises.py). Three rules keep one
-writer:
+The leader starts a lease, and names the *successors*: the hosts that could take the volume over. While the leader
+does not answer, the lease is extended as far as every successor has promised to wait (promises.py). Three rules
+ensure a single writer:
 
 - A lease counts from before the request.
 - A promise counts only if it arrives while the lease is running. A successor that has taken over has waited for the
@@ -41,7 +42,7 @@ class _Renewal:
 
 
 class LeasePlan:
-    """Changes `holds` in place. A new daemon goes on with the leases that it finds there."""
+    """Updates the leases in `holds` in place. A new daemon continues the leases that it finds there."""
 
     def __init__(self, holds: MutableMapping[str, Hold], now_s: float) -> None:
         self.stop_id = ""  # set when the daemon stops for a restart: it asks for longer leases
@@ -55,11 +56,11 @@ class LeasePlan:
 
     @property
     def period_s(self) -> float | None:
-        """Between two rounds; None without leases."""
+        """Returns the seconds between two renewal rounds, or None without leases."""
         return min((each.period_s for each in self._renewals.values()), default=None)
 
     def follow(self, claims: Mapping[str, Claim]) -> None:
-        """`claims`: by volume id, all of this host that have a lease."""
+        """Sets the claims to renew: all of this host's leased claims, by volume id."""
         known = self._renewals
         self._renewals = {volume_id: known.get(volume_id) or _Renewal(0, 0) for volume_id in claims}
         for volume_id, renewal in self._renewals.items():
@@ -70,7 +71,7 @@ class LeasePlan:
         return RenewClaimsRequest(claims=claims, stop_id=self.stop_id)
 
     def granted(self, request: RenewClaimsRequest, reply: RenewClaimsReply, sent_s: float, now_s: float) -> None:
-        """Takes in the leader's answer. Answers may overtake each other."""
+        """Applies the leader's reply. Replies may arrive out of order."""
         for volume_id, claim in request.claims.items():
             renewal = self._renewals.get(volume_id)
             if renewal is None or renewal.claim != claim or sent_s < renewal.granted_s:
@@ -87,7 +88,7 @@ class LeasePlan:
             hold.until_s, hold.terms, renewal.granted_s = until_s, terms, sent_s
 
     def to_ask(self, now_s: float) -> dict[Successor, list[str]]:
-        """One round: the successors to ask for a promise, each with the ids of the volumes."""
+        """Starts a round, and returns the successors to ask for a promise, each with its volume ids."""
         asked: dict[Successor, list[str]] = {}
         for volume_id, renewal in self._renewals.items():
             hold = self._holds.get(volume_id)
@@ -103,7 +104,7 @@ class LeasePlan:
         return asked
 
     def promised(self, node_id: str, volume_ids: Iterable[str], sent_s: float, now_s: float) -> None:
-        """Takes in a successor's answer."""
+        """Applies a successor's reply."""
         for volume_id in volume_ids:
             renewal, hold = self._renewals.get(volume_id), self._holds.get(volume_id)
             if renewal is not None and hold is not None and hold.until_s and now_s < hold.until_s:
@@ -111,7 +112,7 @@ class LeasePlan:
                 _extend(hold, renewal, now_s)
 
     def why_ended(self, volume_id: str, now_s: float) -> str:
-        """Why the lease of a volume ran out last, and what to change."""
+        """Explains why the volume's lease last expired, and what to change."""
         renewal, hold = self._renewals.get(volume_id), self._holds.get(volume_id)
         if renewal is None or hold is None:
             return "fairwayd was stopped, or the cluster has given the volume to another host"

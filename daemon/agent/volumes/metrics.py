@@ -1,4 +1,4 @@
-"""The volumes whose claims this host has, as metrics."""
+"""Exports metrics for the volumes whose claims this host holds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from spec.volumes.storage import lag_ms
 
 
 def volume_labels(tenant: str, app: str, name: str) -> dict[str, str]:
-    """The series of the default tenant are as in earlier releases, which had no label for it."""
+    """Returns a volume's labels. The default tenant gets no tenant label, as in earlier releases."""
     return {"volume": f"{app}/{name}".removeprefix("/")} | ({"tenant": tenant} if tenant != DEFAULT_TENANT else {})
 
 

@@ -1,7 +1,7 @@
-"""Keeps a volume that has held data from being created anew: tasks wait while its data are missing.
+"""Keeps a volume that has held data from being recreated empty: tasks wait while its data is missing.
 
-This also tells the leader which plain folders are there, what this host has of the volumes that it searches for, and
-which data lie here unused.
+It also reports which plain folders exist, what this host has of the volumes that the leader searches for, and which
+data here is unused.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Presence:
         open_claimed: OpenVolume,
         may_still_write: Callable[[Volume], bool] = lambda _: False,
     ) -> None:
-        """`may_still_write`: see Agent."""
+        """Takes `may_still_write` as defined by Agent."""
         self._may_still_write = may_still_write
         self._host = host
         self._plain = plain
@@ -53,7 +53,7 @@ class Presence:
         self._all_used_at: tuple[set[str], int] | None = None  # what was known when no folder was left over
 
     def changed(self) -> None:
-        """The view has."""
+        """Signals that the view has changed."""
         self._changed.set()
         view = self._host.view
         versions = view.version("volume"), view.version("sought"), view.complete
@@ -62,7 +62,7 @@ class Presence:
             self._look.set()
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
-        """For a task, which waits as long as the data are missing. Raises StorageFailure."""
+        """Opens a volume for a task, waiting as long as its data is missing. Raises StorageFailure."""
         told = ""
         if self._may_still_write(volume):
             progress(f"waits until an earlier task has let go of volume {volume.meta.name}")
@@ -85,7 +85,7 @@ class Presence:
                 await changed.wait()
 
     async def folder(self, volume: Volume) -> Path:
-        """The data of a volume without a claim. Raises Missing or StorageFailure."""
+        """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""
         _check_found(volume)
         view, volume_id = self._host.view, volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
@@ -95,14 +95,14 @@ class Presence:
         self._seen.add(volume_id)
         while self._enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
             changed = self._changed.next
-            self._host.reports.forget_volume(volume_id)  # it may have said the same before the volume was reset
+            self._host.reports.forget_volume(volume_id)  # force a resend: the volume may have been reset since
             self._host.reports.volume(VolumeReport(volume_id=volume_id, active=True))
             await changed.wait()
         return path
 
     @property
     def _enforced(self) -> bool:
-        """An older leader does not say which volumes are new."""
+        """Returns whether the leader marks new volumes as fresh; an older one does not."""
         cluster = self._host.view.cluster
         return cluster is not None and cluster.feature_level >= DATA_LEVEL
 
@@ -113,7 +113,7 @@ class Presence:
         return replica.has_data(self._plain.path(volume_id).parent)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reports until cancelled."""
         view = self._host.view
         while True:
             look = self._look.next

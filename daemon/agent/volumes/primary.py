@@ -1,4 +1,4 @@
-"""The host that has a volume's claim: mounts it for tasks, makes the changes that are asked for, and hands it over."""
+"""Serves a volume whose claim this host holds: mounts it for tasks, applies requested changes, and hands it over."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ IDLE_S = 2.0  # a volume stays mounted, for the task that follows
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
 MEASURE_S = 5.0
-UNMOUNT_S = 1.0  # from the fence's last look until it has unmounted
+UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
 class Primary(Role):
@@ -52,7 +52,7 @@ class Primary(Role):
 
     @property
     def usable(self) -> bool:
-        """Only once the cluster knows that this host has the data: until then it may give them to another one."""
+        """Returns whether tasks may use it. Until the cluster knows that the data is here, it may reassign it."""
         volume = self.volume
         busy = volume.HasField("restore") or volume.HasField("conversion") or volume.search.restored
         busy = busy or volume.discard or self.scope.cancel_called
@@ -76,11 +76,11 @@ class Primary(Role):
 
     @property
     def _has_users(self) -> bool:
-        """Also tasks that got the folder before it had a claim."""
+        """Returns whether the volume is in use, counting tasks that got its folder before it had a claim."""
         return self._in_use or any(uses(task, self.volume) for task in self.host.view.tasks)
 
     async def open(self, task_id: str = "") -> Driver:
-        """Mounts it for a task, or for a visit."""
+        """Mounts the volume for a task, or for an import, export or clone."""
         with self.operation():
             async with self.lock:
                 if not self.usable:
@@ -137,12 +137,12 @@ class Primary(Role):
             return POLL_INTERVAL_S
 
     def _fenced_since(self, since_s: float) -> bool:
-        """A failure says nothing against the volume then, even if its lease has been renewed meanwhile."""
+        """Returns whether the lease lapsed since then, even if renewed. Failures are then not the volume's fault."""
         fencing = self.host.holds.last_fencing(self.id)
         return not self.leased or (fencing is not None and fencing.at_s > since_s - UNMOUNT_S)
 
     async def _promised_s(self) -> float:
-        """For how long the previous holder may still write, because this host has promised it."""
+        """Returns how long the previous holder may still write under this host's promise."""
         wait_s = self.host.promises.wait_s(self.volume, clock.boot_s())
         if not wait_s or self.report.active:
             return 0
@@ -204,7 +204,7 @@ class Primary(Role):
             if (found := await replica.activate()) is not None:
                 report.csi.CopyFrom(found)
             if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
-                await self._mount()  # the host before keeps its data until this one is sure
+                await self._mount()  # the previous host keeps its data until this mount has worked
         has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED:
             here = await self.driver.points()
@@ -241,7 +241,7 @@ class Primary(Role):
             await self._mount()
 
     async def _change(self) -> None:
-        """Growth, snapshots, a restore or a conversion. Each is tried once, and reported until the cluster knows."""
+        """Applies growth, snapshots, a restore or a conversion. Each is tried once, and reported until acknowledged."""
         volume, report, driver = self.volume, self.report, self.driver
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
@@ -270,7 +270,7 @@ class Primary(Role):
                     del results[key]
 
     async def _replicate(self) -> float:
-        """Makes points at half the interval: the other half is for sending them."""
+        """Takes replication points at half the interval: the other half is for sending them."""
         volume, sending = self.volume, self._sending
         copies = live_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
@@ -312,7 +312,7 @@ class Primary(Role):
                 self.report.failed[self.volume.move.id] = each.problem
 
     async def _measure(self) -> float:
-        """Notes whether it is full, for as long as it is mounted."""
+        """Notes whether the volume is full, for as long as it is mounted."""
         if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
             return math.inf
         if (status := await space.measure(self.driver)) is not None:
@@ -320,13 +320,13 @@ class Primary(Role):
         return max(beat.due(MEASURE_S) - trio.current_time(), 0)
 
     async def _rest(self) -> float:
-        """Unmounts it when it is not needed: every mount slows down the start of every container."""
+        """Unmounts the volume when it is idle: every mount slows down the start of every container."""
         if self._used_s is None or self._in_use or self._sending.busy:
             return math.inf
         idle_s = ATTACHED_IDLE_S if Can.ATTACH in capabilities(self.volume.storage) else IDLE_S
         if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
             return left_s
-        with contextlib.suppress(StorageFailure):  # somebody is looking at it on the host
+        with contextlib.suppress(StorageFailure):  # a process on the host has it open
             await self.driver.unmount()
         self._used_s = None
         return math.inf
@@ -353,7 +353,7 @@ class Primary(Role):
 
 
 async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
-    """Waits until tasks may have the volume. Raises StorageFailure where it has a problem."""
+    """Waits until tasks may use the volume. Raises StorageFailure if it has a problem."""
     began_s, told = trio.current_time(), False
     while True:
         role = host.roles.get(volume_id)

@@ -1,7 +1,7 @@
-"""What this host has promised the holders of volumes: not to take over for the length of a lease. Pure.
+"""Tracks this host's promises to the holders of volumes not to take over for the length of a lease. Pure.
 
-A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before it
-started. So it needs no disk, and a slow one does not delay it.
+A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before
+it started. So it needs no disk, and a slow one does not delay it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class Promises:
         self._given_s: dict[str, float] = {}  # by volume id
 
     def give(self, holder: str, volume_ids: Collection[str], copies: Iterable[Volume], now_s: float) -> list[str]:
-        """Of the volumes with a copy here, promises those that the cluster has not taken from `holder`."""
+        """Promises the requested volumes that have a copy here and still belong to `holder`, and returns their ids."""
         given = [
             each.meta.id
             for each in copies
@@ -27,6 +27,6 @@ class Promises:
         return given
 
     def wait_s(self, volume: Volume, now_s: float) -> float:
-        """How long this host must still wait before it promotes its copy."""
+        """Returns how long this host must still wait before it promotes its copy."""
         given_s = self._given_s.get(volume.meta.id, self._started_s)
         return max(given_s + volume.claim.takeover_wait_ms / 1000 - now_s, 0)

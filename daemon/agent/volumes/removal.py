@@ -1,10 +1,10 @@
-"""Deletes the data of volumes that somebody asked to be removed, and those without a name that nobody takes over.
+"""Deletes the data of removed volumes, and of anonymous volumes that no task inherits.
 
-A volume's data goes only when the cluster says that no task has it any more (`discard`), and the cluster forgets the
-volume only when its host has said that the data is gone. Whatever else makes a volume disappear from the state (a
-restored backup, a forced removal of this host) leaves its folder where it is.
+A volume's data is deleted only when the cluster says that no task uses it any more (`discard`), and the cluster
+forgets the volume only after its host has confirmed the deletion. If a volume disappears from the state in any other
+way (a restored backup, a forced removal of this host), its folder stays.
 
-A volume without a name is kept for the next task of its slot while the cluster remembers the one that had it last.
+An anonymous volume is kept for the next task of its slot while the cluster remembers the task that had it last.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ REST_S = 1.0  # tasks are forgotten many at a time
 
 
 class VolumeRemover:
-    """Follows the view; one deletion at a time, tried again until it has worked."""
+    """Deletes volumes as the view asks, one at a time, retrying until it succeeds."""
 
     def __init__(self, volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
         self._volumes = volumes
@@ -36,12 +36,12 @@ class VolumeRemover:
         self._look = trio.Event()
 
     def changed(self) -> None:
-        """The view has changed in a way that concerns volumes."""
+        """Signals a change of the view that may affect volumes."""
         self._wake.set()
         self._look.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Runs until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_forgotten)
             await self._follow_discarded()

@@ -50,7 +50,7 @@ class Sending:
     """Sends `newest` whenever the role signals a change."""
 
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
-        """`readable` makes the points readable; it is called under the role's lock."""
+        """Takes `readable`, which makes the points readable and is called under the role's lock."""
         self.newest: Point | None = None
         self._role = role
         self._readable = readable
@@ -82,7 +82,7 @@ class Sending:
         return any(each.busy for each in self._senders.values())
 
     def copies(self, clean: bool) -> list[VolumeCopy]:
-        """`clean`: nothing was written since the newest point."""
+        """Returns the status of each copy. `clean` means that nothing was written since the newest point."""
         for each in self._senders.values():
             each.told.current = clean and each.has is not None and each.has == self.newest
         return [each.told for each in self._senders.values()]

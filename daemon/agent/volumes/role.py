@@ -1,4 +1,4 @@
-"""What this host does for one volume under one claim. `Copy` is here; `Primary` is in primary.py."""
+"""Defines a host's role for one volume under one claim. `Copy` is here; `Primary` is in primary.py."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from storage.replica import COPY_PREFIX, Missing, Replica
 logger = logging.getLogger(__name__)
 
 RETRY_S = 2.0
-ABSENT_S = 10.0  # between two looks for a copy that is not there
+ABSENT_S = 10.0  # between two checks for a missing copy
 STEPS_AT_ONCE_MAX = 16
 TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones hold up no other
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
@@ -47,7 +47,7 @@ def format_error(error: BaseException) -> str:
 
 @dataclass
 class Host:
-    """What all roles of a host share."""
+    """Holds what all roles of a host share."""
 
     node_id: str
     view: HostView
@@ -72,7 +72,7 @@ class Host:
 
 
 class Role:
-    """Takes steps until `scope` is cancelled. This one, of a volume that is no longer here, takes none."""
+    """Runs steps until `scope` is cancelled. The base class, for a volume that is no longer here, does nothing."""
 
     def __init__(self, host: Host, volume: Volume) -> None:
         self.host = host
@@ -109,7 +109,7 @@ class Role:
         return self.host.holds.setdefault(self.id, Hold())
 
     async def step(self) -> float:
-        """Returns the seconds until the next one, if nothing changes before."""
+        """Runs one step, and returns the seconds until the next if nothing changes before."""
         return math.inf
 
     async def run(self) -> None:
@@ -130,7 +130,7 @@ class Role:
                 await changed.wait()
 
     def note_snapshots(self, points: Collection[str]) -> None:
-        """Reports those that the cluster does not know, as after a restore. It adds them to the volume again."""
+        """Reports snapshots that the cluster does not know, as after a restore, so that it adds them again."""
         known = {self.volume.source.snapshot.id, *(each.id for each in self.volume.snapshots)}
         self.report.unknown_snapshots[:] = sorted(
             each for each in {*points} - known if not each.startswith(COPY_PREFIX)
@@ -141,7 +141,7 @@ class Role:
 
     @contextlib.contextmanager
     def operation(self) -> Iterator[None]:
-        """Of others than `run`. It fails when the role or its lease ends: open files outlive the fence's unmount."""
+        """Scopes work outside `run`. It fails when the role or lease ends: open files outlive the fence's unmount."""
         with trio.CancelScope() as scope:
             self._operations.add(scope)
             self.limit_operations()
@@ -199,7 +199,7 @@ class Copy(Role):
         del self.report.copies[:]
         if taken < entry.taken_unix_ms or (taken and not entry.taken_unix_ms):
             self.report.copies.add(id=entry.id, taken_unix_ms=taken)
-            self.host.reports.forget_volume(self.id)  # it may have said the same before
+            self.host.reports.forget_volume(self.id)  # force a resend of an identical report
         return math.inf if taken else ABSENT_S
 
     async def points(self) -> ListPointsReply:

@@ -1,4 +1,4 @@
-"""What other hosts ask of the volumes here: copies, imports and exports."""
+"""Serves other hosts' requests for the volumes here: copies, imports and exports."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class VolumeServing:
         return messages.WriteCopyReply()
 
     async def _copy(self, header: messages.CopyHeader, node_id: str) -> Copy:
-        """Only the host with the present claim writes to a copy."""
+        """Returns the copy for the caller's claim: only the current claim's holder may write to it. Raises Refused."""
         with trio.move_on_after(NEWS_S_MAX if header.claim else 0):
             while True:
                 role = self._host.roles.get(header.volume_id)
@@ -67,7 +67,7 @@ class VolumeServing:
 
     @contextlib.asynccontextmanager
     async def files(self, volume_id: str, snapshot_id: str = "") -> AsyncIterator[Path]:
-        """The folder of a volume, which does not move meanwhile. Raises StorageFailure."""
+        """Yields the folder of a volume, and keeps the volume from moving meanwhile. Raises StorageFailure."""
         volume = None
         with trio.move_on_after(NEWS_S_MAX if volume_id else 0):
             while (volume := self._host.view.volume(volume_id)) is None:  # noqa: ASYNC110 only after a change
@@ -84,7 +84,7 @@ class VolumeServing:
                 yield await self._presence.folder(volume)
 
     def visitors(self, volume_id: str) -> int:
-        """How many imports, exports and clones have the volume open."""
+        """Returns how many imports, exports and clones have the volume open."""
         return self._host.visits[volume_id]
 
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:

@@ -1,4 +1,4 @@
-"""Whether the file system of a mounted volume has space left."""
+"""Checks whether the file system of a mounted volume has space left."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _calls = DiskCalls()
 
 
 def is_full(status: os.statvfs_result, was_full: bool) -> bool:
-    """Below 1% of its size. It takes twice as much to end that, so that the answer does not flap."""
+    """Returns whether under 1% (at most 64 MiB) or 16 inodes are free. Clearing takes twice that, to avoid flapping."""
     times = 2 if was_full else 1
     reserve_bytes = min(status.f_blocks * status.f_frsize // 100, RESERVE_BYTES_MAX)
     counts_inodes = status.f_files > 0  # btrfs does not
@@ -23,5 +23,5 @@ def is_full(status: os.statvfs_result, was_full: bool) -> bool:
 
 
 async def measure(driver: Driver) -> os.statvfs_result | None:
-    """None where it is not mounted, or does not answer."""
+    """Returns the volume's statvfs result, or None if it is not mounted or does not answer."""
     return await _calls.ask(driver.mount_point, driver.space)

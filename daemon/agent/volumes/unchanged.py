@@ -1,5 +1,4 @@
-"""Tells the leader which volumes here still are what they began with: when this host is lost, they can be made again on
-another one."""
+"""Reports which volumes still hold only their initial data, and so can be recreated elsewhere if this host is lost."""
 
 from __future__ import annotations
 
@@ -15,11 +14,11 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 5.0  # an edit that the app made later than this before its host was lost stays on that host
+POLL_INTERVAL_S = 5.0  # a first write within this time before the host is lost stays on that host
 
 
 async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
-    """Until cancelled."""
+    """Polls and reports until cancelled."""
     while True:
         try:
             kept = [task for task in view.tasks if is_kept(task.spec)]  # which go on writing on a host that is lost

@@ -1,4 +1,4 @@
-"""How full the volumes are that this host has mounted."""
+"""Measures how full this host's mounted volumes are."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from spec.volumes.storage import Can, capabilities
 
 
 async def sample_volumes(host: Host) -> list[VolumeSample]:
-    """Leaves out those that do not answer in time."""
+    """Samples the mounted volumes, leaving out those that do not answer in time."""
     found: list[VolumeSample] = []
 
     async def measure(role: Primary) -> None:
