@@ -1,1 +1,1 @@
-"""What runs on the host that leads, and what it derives from the store for all others."""
+"""Holds what runs only on the leader, including the state that it derives from the store for the other hosts."""

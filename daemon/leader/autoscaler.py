@@ -27,9 +27,9 @@ Asking = dict[str, tuple[Asked, list[Load]]]  # by service
 
 
 class Autoscaler:
-    """Knows what was asked for since this host leads; a new leader takes no task away before it has looked for a while.
+    """Tracks this term's scaling recommendations, so a new leader observes for a while before it scales down.
 
-    `clock`: seconds that pass while the host is awake.
+    `clock` returns seconds, and stops while the host is suspended.
     """
 
     def __init__(self, writer: Writer, loads: Loads, clock: Callable[[], float]) -> None:
@@ -41,7 +41,7 @@ class Autoscaler:
         self._histories: dict[str, History] = {}
 
     async def work(self) -> None:
-        """One look at all services."""
+        """Evaluates every autoscaled service once."""
         store = self._writer.store
         if not store.table(objects.Service).where(scaled):
             self._histories.clear()
@@ -63,7 +63,7 @@ def recommend(
     now_ms: int,
     boundary: FaultBoundary = NO_BOUNDARY,
 ) -> Asking:
-    """What each service's load asks for; `histories` are brought up to now."""
+    """Returns the task count that each service's load calls for, and records it in `histories`."""
     asking: Asking = {}
 
     def measure(service: objects.Service) -> None:
@@ -85,8 +85,8 @@ def recommend(
 def plan_autoscale(
     draft: Draft, asking: Asking, histories: Mapping[str, History], now_ms: int, boundary: FaultBoundary = NO_BOUNDARY
 ) -> None:
-    """The services that are to have another number of tasks, or of which there is news. Pure. `now_ms`: as in the
-    histories, whose clock nobody sets."""
+    """Updates the services whose task count or autoscaling status has changed. Pure. `now_ms` is on the monotonic
+    clock of the histories."""
     for service_id, (asked, found) in sorted(asking.items()):
         service = draft.store.get(objects.Service, service_id)
         if service is None or not scaled(service) or draft.change_count >= CHANGES_MAX:

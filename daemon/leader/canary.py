@@ -1,4 +1,4 @@
-"""Judges canaries by what their new tasks say: one that is bad for a while goes back, one not known does not go on."""
+"""Evaluates canaries by their new tasks' metrics: a lasting failure rolls back, and an unknown result waits."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary, RoundFaultB
 from raft.store import Store
 
 FRESH_S_MAX = 15.0  # older values count as not known
-BAD_MS_MAX = 6_000  # then it goes back
+BAD_MS_MAX = 6_000  # a canary that is bad for this long is rolled back
 
 
 @dataclass
 class CanaryHistory:
-    """What was found of each version; in the leader's memory only, so a new leader waits anew before it goes back."""
+    """Tracks each canary's verdict. It is in memory only, so a new leader waits again before it rolls back."""
 
     boundary: FaultBoundary = NO_BOUNDARY
     looks: dict[tuple[str, int], CanaryVerdict] = field(default_factory=dict)  # by service and generation
     bad_since_ms: dict[tuple[str, int], int] = field(default_factory=dict)
 
     def look(self, store: Store, loads: Mapping[str, TaskLoad], now_ms: int) -> None:
-        """Takes in what is found now."""
+        """Evaluates every canary and records its verdict."""
         self.looks = {}
         for service in store.table(objects.Service).where(is_checked):
             tasks = store.table(objects.Task).by("service", service.meta.id)
@@ -42,7 +42,7 @@ class CanaryHistory:
         self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
 
     def plan(self, draft: Draft, now_ms: int) -> None:
-        """What has to be stored of it. Changes nothing here."""
+        """Stores changed verdicts and rolls back canaries that stayed bad. Does not modify this object."""
         for (service_id, generation), look in sorted(self.looks.items()):
             service = draft.store.get(objects.Service, service_id)
             if service is None or service.generation != generation or not is_checked(service):
@@ -56,7 +56,7 @@ class CanaryHistory:
 
 
 def _go_back(draft: Draft, service: objects.Service, words: str) -> None:
-    """To the version before; where that cannot be, nothing more is replaced."""
+    """Rolls back to the previous revision, or fails the rollout if that is refused."""
     try:
         revision = find_revision(service)
         _, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, words)
@@ -71,7 +71,7 @@ def _go_back(draft: Draft, service: objects.Service, words: str) -> None:
 
 
 class CanaryController:
-    """`clock`: seconds that pass while the host is awake."""
+    """Runs the canary checks. `clock` returns seconds, and stops while the host is suspended."""
 
     def __init__(self, writer: Writer, loads: Loads, clock: Callable[[], float]) -> None:
         self.boundary = RoundFaultBoundary("canaries")
@@ -82,7 +82,7 @@ class CanaryController:
         self._judge = CanaryHistory(self.boundary)
 
     async def work(self) -> None:
-        """One look at all canaries."""
+        """Checks every canary once."""
         if not self._writer.store.table(objects.Service).where(is_checked):
             self._judge = CanaryHistory(self.boundary)
             return

@@ -1,4 +1,4 @@
-"""What the handlers of the API share: this host's part in the cluster, as long as it has one."""
+"""Gives the API handlers access to this host's role in the cluster, for as long as it has one."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SILENT_S_MAX = 8.0  # until a daemon that restarts or has stalled is back
 
 @dataclass(frozen=True)
 class VoterContext:
-    """A host that takes part in consensus."""
+    """Holds the services of a host that takes part in consensus."""
 
     config: Config
     identity: Identity
@@ -54,18 +54,18 @@ class VoterContext:
         return self.identity.node_id in self.member.status().voters
 
     def leading(self) -> Term:
-        """The leader's services. Raises Refused where this host does not lead."""
+        """Returns the current term. Raises Refused if this host is not the leader."""
         current = self.leadership.current
         if current is None:
             raise NotLeading(NO_LEADER)
         return current
 
     async def serve_own_session(self, receive: Receive, send: Send) -> None:
-        """The leader's end of the session with its own host. Raises Refused."""
+        """Serves the leader's end of the session with its own host. Raises Refused."""
         await self.leading().sessions.serve(self.identity.node_id, receive, send)
 
     async def current_store(self) -> Store:
-        """The store with all that was committed before this call. Raises Refused without a majority."""
+        """Returns the store once it holds everything committed before this call. Raises Refused without a quorum."""
         try:
             await self.member.read_barrier(READ_TIMEOUT_S)
         except NotServed as error:
@@ -73,9 +73,8 @@ class VoterContext:
         return self.store
 
     async def is_up_to_date(self) -> bool:
-        """Whether `store` holds all that was committed before this call, so that this host can answer without leading.
-
-        Raises Refused where it leads, and no majority confirms that."""
+        """Returns whether `store` holds everything committed before this call, so that a follower can answer. Raises
+        Refused if this host is the leader and no quorum confirms it."""
         if self.leadership.current is not None:
             await self.current_store()
             return True
@@ -95,12 +94,12 @@ class VoterContext:
         return False
 
     def node_name(self, node_id: str) -> str:
-        """As people know it; the id where there is no such node."""
+        """Returns the node's name, or the id if there is no such node."""
         node = self.store.get(objects.Node, node_id)
         return node.meta.name if node is not None else node_id
 
     def node(self, node_id: str) -> objects.Node:
-        """A node that must answer for a task of its own. Raises Refused where it is down or unknown."""
+        """Returns the node to ask about one of its tasks. Raises Refused if it is unknown or not ready."""
         node = self.store.get(objects.Node, node_id)
         if node is None:
             raise Refused("the task has no host", Kind.NOT_POSSIBLE)
@@ -131,7 +130,7 @@ class VoterContext:
                 await self.store.changed(self.store.revision)
 
     def host(self, node: objects.Node) -> HostStub:
-        """The host-to-host service of a node."""
+        """Returns a stub for the node's host-to-host service."""
         return self.peers.host(node.meta.id, node.address, node.api_port)
 
 

@@ -1,4 +1,4 @@
-"""The leader's loop that stores what isolated tenants keep on the hosts' disks, for `quota` and for the hosts."""
+"""Stores how much disk space isolated tenants use on each host, for `quota` and for the hosts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def accounting_loop(voter: VoterContext) -> Loop:
 
 
 def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:
-    """`reported`: by node id, the bytes of each tenant. Other hosts keep their stored figures."""
+    """Stores `reported`, each tenant's bytes by node id. Hosts that are not in it keep their stored figures."""
     nodes, held = draft.store.table(objects.Node), Holdings(draft.store, "")
     by_tenant: dict[str, dict[str, int]] = {}
     for node_id, amounts in reported.items():

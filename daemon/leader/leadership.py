@@ -1,6 +1,6 @@
-"""What runs only on the host that leads: sessions, orchestrator, liveness, voters, one certificate authority.
+"""Runs the leader-only services: sessions, orchestrator, liveness, voters and the certificate authority.
 
-It starts after a read barrier, begins with a full reconcile, and ends at once when the leadership does.
+They start after a read barrier, begin with a full reconcile, and stop as soon as the leadership ends.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ logger = logging.getLogger(__name__)
 
 BARRIER_TIMEOUT_S = 5.0
 RESTART_BACK_OFF_S = 0.5
-BUSY_CHANGES_MIN = WAITERS_MAX // 2  # that wait; the rest of the room is for the leader's own
+BUSY_CHANGES_MIN = WAITERS_MAX // 2  # queued changes; the rest of the queue is for the leader's own
 BUSY_REPORTS_MIN = 4 * REPORTS_AT_ONCE_MAX
 
 
 @dataclass(frozen=True)
 class Term:
-    """The services of a leader in office."""
+    """Holds the leader's services for one term."""
 
     sessions: Sessions
     writer: Writer
@@ -77,7 +77,7 @@ class Term:
         return waiting or self.process_clock.behind
 
     def overload(self) -> Overload | None:
-        """None while all is well."""
+        """Describes the leader's overload, or returns None if there is none."""
         hold_left_ms = int(self.liveness.hold_left_s() * 1000)
         if not hold_left_ms and not self.is_busy():
             return None
@@ -95,7 +95,7 @@ TermLoops = Callable[[Term], Iterable[Loop]]  # builds a feature's loops, once f
 
 
 class Leadership:
-    """Watches this host's part in consensus; `current` is there while it leads."""
+    """Watches this host's role in consensus. `current` is set while it leads."""
 
     def __init__(
         self,
@@ -129,12 +129,12 @@ class Leadership:
         await self._changed.next.wait()
 
     def answer_pulse(self, data: bytes) -> bytes | None:
-        """See Sessions."""
+        """Forwards a heartbeat datagram to `Sessions`. Returns None if this host is not the leader."""
         return self.current.sessions.answer_pulse(data) if self.current is not None else None
 
     async def hand_over(self, to: str = "") -> str:
-        """Lets that voter lead; or else the one that is nearest to this leader's log, or the next. Returns who does,
-        when this host does not lead any more; empty: nobody took over, or this host did not lead."""
+        """Transfers the leadership to voter `to`, or else tries the voters in order of their log's lag. Returns the
+        new leader's id, or an empty string if nobody took over or this host did not lead."""
         status = self._member.status()
         able = [peer for peer in status.peers if peer.connected and peer.node_id in status.voters]
         for peer in sorted(able, key=lambda peer: peer.lag_entries):
@@ -233,7 +233,7 @@ class Leadership:
                 self._notify()
 
     def _loops(self, leading: Term) -> list[Loop]:
-        """Everything that a leader does by itself."""
+        """Builds the leader's own loops."""
         writer, sessions, liveness, process_time_s = (
             leading.writer,
             leading.sessions,

@@ -28,20 +28,20 @@ M = TypeVar("M", bound=Message)
 BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 5.0
 CLOSE_POLL_S = 0.25  # between rounds while hosts are waited for
-PAUSE_S_MIN = 0.02  # between rounds: what changes meanwhile is looked at together
-PAUSE_S_MAX = 1.0  # that a long round is followed by, because of `share_max`
+PAUSE_S_MIN = 0.02  # between rounds, so that changes are handled in batches
+PAUSE_S_MAX = 1.0  # the longest pause that `share_max` imposes after a round
 
 
 @dataclass(frozen=True)
 class Loop:
-    """`work` is one round. It returns the seconds until the next one, or None for the next beat of `every_s`."""
+    """Describes a loop. `work` runs one round, and returns the seconds until the next or None to use `every_s`."""
 
     name: str
     every_s: float
     work: Callable[[], Awaitable[float | None]]
-    wakes: Callable[[ChangeBatch], bool] | None = None  # changes of the store that the next round is made for at once
+    wakes: Callable[[ChangeBatch], bool] | None = None  # matches the store changes that trigger a round
     settle_s: float = 0.0  # from such a change to the round
-    share_max: float = 1.0  # of the time, while much changes
+    share_max: float = 1.0  # the largest fraction of time spent in rounds
     vital: bool = False  # a round that does not end has the daemon restarted (daemon/node/process/watchdog.py)
     needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
     boundary: RoundFaultBoundary | None = None  # in which `work` plans each object; its faults are published
@@ -49,12 +49,12 @@ class Loop:
 
 
 def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
-    """For `Loop.wakes`."""
+    """Returns a `Loop.wakes` predicate that matches changes to these tables."""
     return lambda batch: any(change.table in tables for change in batch.changes)
 
 
 def any_of(kind: type[M], matches: Callable[[M], bool]) -> Callable[[Store], bool]:
-    """For `Loop.needed`; `matches` is as for `Table.where`."""
+    """Returns a `Loop.needed` predicate that is true if any object matches. `matches` is as for `Table.where`."""
     return lambda store: bool(store.table(kind).where(matches))
 
 
@@ -94,14 +94,14 @@ async def for_each(
 
 @dataclass(frozen=True)
 class Failure:
-    """Of a loop whose last round failed. `error` names no values that a planner worked on."""
+    """Describes a loop whose last round failed. `error` contains no values that a planner worked on."""
 
     since_unix_ms: int
     error: str
 
 
 class Loops:
-    """`failing`: by the loop's name, until a round succeeds."""
+    """Runs loops. `failing` holds each failing loop by name, until one of its rounds succeeds."""
 
     def __init__(self, store: Store, now_unix_ms: Callable[[], int]) -> None:
         self.failing: dict[str, Failure] = {}
@@ -110,7 +110,7 @@ class Loops:
         self._now_unix_ms = now_unix_ms
 
     async def run(self, loop: Loop) -> None:
-        """Rounds of one loop, until cancelled."""
+        """Runs the rounds of one loop until cancelled."""
         changed = trio.Event()
         if loop.boundary is not None:
             loop.boundary.reset()  # of an earlier term
@@ -172,8 +172,8 @@ class Loops:
 
 
 def _described(error: Exception) -> tuple[str, bool]:
-    """In words, and whether it is one that happens where all is as it should be. The text of any other may hold
-    secrets, so only its kind and place are told."""
+    """Returns a message for the error, and whether it is expected in normal operation. The text of an unexpected
+    error may hold secrets, so only its type and location are given."""
     first = innermost(error)
     if isinstance(first, Refused | NotServed):
         return str(first), True

@@ -17,9 +17,9 @@ from proto import objects_pb2 as objects
 def sign_renewal(
     draft: Draft, cluster_key: bytes | None, node_id: str, request_pem: bytes
 ) -> host_pb2.RenewCertificateReply:
-    """A new certificate for the own key of the calling node `node_id`, and its new expiry for the store.
+    """Signs a new certificate for the existing key of the calling node `node_id`, and stores its expiry.
 
-    Raises Refused: not a node of this cluster (any more), or a request for another key than the node's.
+    Raises Refused if the node is not in this cluster, or the request is for a key other than the node's.
     """
     cluster = cluster_of(draft.store)
     node = draft.store.get(objects.Node, node_id)

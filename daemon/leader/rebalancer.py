@@ -1,6 +1,7 @@
 """Moves tasks for a better balance, and away from hosts in trouble, one at a time.
 
-Carries out daemon/leader/orchestration/balancing/rebalance.py and daemon/leader/orchestration/balancing/eviction.py."""
+The plans are rebalance.py and eviction.py in daemon/leader/orchestration/balancing/.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.5
 POLL_INTERVAL_S_MAX = 10.0
-AT_ONCE_S_MAX = 0.1  # of one look at services; it goes on where it stopped
+AT_ONCE_S_MAX = 0.1  # of one search; the next continues where it stopped
 SHARE_MAX = 0.05  # of the time, spent on looking for moves
 
 
@@ -30,7 +31,7 @@ def is_under_pressure(node: objects.Node) -> bool:
 
 
 class Rebalancer:
-    """Of one time in office."""
+    """Runs rebalancing and eviction for one term."""
 
     def __init__(self, writer: Writer, now_unix_ms: Callable[[], int]) -> None:
         self.boundary, self.eviction_boundary = (
@@ -50,7 +51,7 @@ class Rebalancer:
         await self._writer.commit(lambda draft: plan_eviction(draft, self.eviction_boundary))
 
     async def work(self) -> float | None:
-        """Looks for one move; seconds until the next look, or None where the cluster wants no moves."""
+        """Searches for one move. Returns the seconds until the next poll, or None if rebalancing is off."""
         if not any(wanted_at_all(cluster) for cluster in self._writer.store.table(objects.Cluster)):
             self._round = None
             self.boundary.reset()

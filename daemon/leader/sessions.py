@@ -1,7 +1,7 @@
-"""The leader's side of the hosts' sessions: hears them, commits what they report, sends what they need.
+"""Serves the leader's side of host sessions: receives reports, commits them, and sends instructions.
 
-Reports of all hosts that arrive within a few milliseconds share one transaction.
-What is sent, to whom and when is decided in distribution/.
+Reports of all hosts that arrive within a few milliseconds share one transaction. distribution/ decides what is sent,
+to whom and when.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ FAULTS_OF_HOST_MAX = 4_000
 
 @dataclass
 class Session:
-    """One host's open session."""
+    """Holds the state of one host's open session."""
 
     node_id: str
     scope: trio.CancelScope
@@ -54,7 +54,7 @@ class Session:
     told_heartbeat_ms: int = 0
     instruction_count: int = 0  # sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
-    pulse_number: int = 0  # of the last one that counted
+    pulse_number: int = 0  # of the last accepted heartbeat datagram
     sent_at_pulse: tuple[int, int] = (0, 0)  # reports and instructions, by that time
 
     def notify(self) -> None:
@@ -63,14 +63,14 @@ class Session:
 
 @dataclass(frozen=True)
 class Reported:
-    """One report on its way into the store."""
+    """Holds a report that waits to be committed."""
 
     session: Session
     report: HostReport
 
 
 class Sessions:
-    """All sessions of this leader's time in office."""
+    """Manages all host sessions of one term."""
 
     def __init__(self, writer: Writer, clock: Callable[[], float], now_unix_ms: Callable[[], int]) -> None:
         self._writer = writer
@@ -79,12 +79,12 @@ class Sessions:
         self._outboxes = Outboxes(writer.store)
         self._sessions: dict[str, Session] = {}
         self.last_heard_s: dict[str, float] = {}
-        self.heartbeats_s: dict[str, float] = {}  # by node id, as each has said; 0: as configured
+        self.heartbeats_s: dict[str, float] = {}  # by node id, as each has reported; 0: as configured
         self.loads = Loads(clock)
-        self.symptoms: dict[str, list[Symptom]] = {}  # by node id, of the hosts that have told this leader
+        self.symptoms: dict[str, list[Symptom]] = {}  # by node id, as reported in this term
         self.faults: dict[str, list[ReportedFault]] = {}  # by node id, of the hosts that have any
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
-        self.too_old: dict[str, str] = {}  # node id -> why its build is kept out, in words
+        self.too_old: dict[str, str] = {}  # node id -> why its build is refused
         self._over = False
         self._reports_in, self._reports_out = trio.open_memory_channel[Reported](REPORTS_WAITING_MAX)
 
@@ -94,23 +94,22 @@ class Sessions:
 
     @property
     def boundaries(self) -> tuple[FaultBoundary, ...]:
-        """Those in which the items for hosts are derived."""
+        """Returns the fault boundaries in which the items for hosts are derived."""
         return self._outboxes.boundaries
 
     def close(self) -> None:
-        """Ends every session: a host whose leader lost and regained its office would else go on reporting to one that
-        is over."""
+        """Ends every session. Otherwise, if this leader is re-elected, hosts would keep reporting to the old term."""
         self._over = True
         self._outboxes.close()
         for session in self._sessions.values():
             session.scope.cancel()
 
     async def serve(self, node_id: str, receive: Receive, send: Send) -> None:
-        """As `serve_serialised`, for a host in this process."""
+        """Does what `serve_serialised` does, for the host in this process."""
         await self.serve_serialised(node_id, receive, lambda data: send(HostInstruction.FromString(data)))
 
     async def serve_serialised(self, node_id: str, receive: Receive, send: Send) -> None:
-        """One session, until the host or its connection ends it. Raises Refused for a removed or outdated host."""
+        """Serves a session until the host or its connection ends it. Raises Refused for a removed or outdated host."""
         self.require_member(node_id)
         self._require_leadership()
         first: HostReport | None = await receive()
@@ -135,8 +134,9 @@ class Sessions:
                     del self._sessions[node_id]
 
     def answer_pulse(self, data: bytes) -> bytes | None:
-        """None, and it counts for nothing, unless host and leader have each received all that the other has sent. With
-        a lengthened heartbeat, all that was sent by the pulse before is enough: a busy leader's streams lag."""
+        """Answers a heartbeat datagram, or ignores it and returns None unless host and leader have each received all
+        that the other sent. With a lengthened heartbeat, all that was sent by the previous datagram is enough,
+        because a busy leader's streams lag."""
         session = self._sessions.get(heartbeats.sender_of(data))
         pulse = heartbeats.read_pulse(session.pulse_key, data) if session is not None else None
         if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
@@ -178,16 +178,16 @@ class Sessions:
         self.too_old.pop(node_id, None)
 
     def silent_ms(self, node_id: str) -> int:
-        """For how long a host was not heard; -1 where it never was."""
+        """Returns the milliseconds since a host was last heard, or -1 if it never was."""
         heard_s = self.last_heard_s.get(node_id)
         return -1 if heard_s is None else int((self._clock() - heard_s) * 1000)
 
     def cluster_network_revision(self) -> int:
-        """Every host that is up has applied the cluster's settings, keys and certificates up to this revision."""
+        """Returns the revision up to which every host that is up has applied settings, keys and certificates."""
         return self._outboxes.common_revision()
 
     def network_revisions(self) -> dict[str, int]:
-        """Where each host in session stands, by node id."""
+        """Returns the applied revision of each host in session, by node id."""
         return {node_id: self._outboxes.standing(node_id) for node_id in self._sessions}
 
     def ask_to_confirm(self, revision: int) -> bool:
@@ -204,7 +204,7 @@ class Sessions:
         }
 
     def awaits_confirmation(self, revision: int) -> bool:
-        """Whether a host that is ready and in session has yet to confirm this revision."""
+        """Returns whether a host that is ready and in session has yet to confirm this revision."""
         nodes = (self._store.get(objects.Node, each) for each in self._sessions.keys() - self.confirmed(revision))
         return any(node is not None and node.state == objects.NODE_STATE_READY for node in nodes)
 
@@ -240,7 +240,7 @@ class Sessions:
             raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 
     def _require_level(self, node_id: str, first: HostReport) -> None:
-        """Refused where the host's build does not know all that the cluster uses: it would misread its assignments."""
+        """Raises Refused if the host's build is below the cluster's feature level: it would misread its assignments."""
         node = self._store.get(objects.Node, node_id)
         name = node.meta.name if node is not None else node_id
         problem = too_old(self._store, name, first.feature_level, first.fairway_version)
@@ -300,7 +300,7 @@ class Sessions:
 
 
 def _says_something(report: HostReport) -> bool:
-    """Whether any of it goes into the store: heartbeats do not."""
+    """Returns whether the report holds anything to store, which a plain heartbeat does not."""
     if report.tasks or report.images_changed or report.conditions_changed:
         return True
     if report.volumes or report.finds or report.volumes_discarded or report.volumes_unchanged_known:

@@ -34,7 +34,7 @@ Key = tuple[str, int]  # volume id, claim
 
 
 class VolumeLeases:
-    """Of one time in office. `last_heard_s`: by node id, on `clock`."""
+    """Tracks volume leases for one term. `last_heard_s` holds times on `clock`, by node id."""
 
     def __init__(self, writer: Writer, clock: Callable[[], float], last_heard_s: Mapping[str, float]) -> None:
         self._writer = writer

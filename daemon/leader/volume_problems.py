@@ -1,4 +1,4 @@
-"""The leader's loop that stores with each volume what it lacks. Events follow from the draft."""
+"""Stores each volume's current problems with it. Events are derived from those changes."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ EXAMINE_INTERVAL_S = 2.0  # at least, however often volumes change
 
 
 class VolumeProblems:
-    """Of one time in office. What an earlier leader has stored counts as having lasted."""
+    """Tracks volume problems for one term. A problem that an earlier leader stored counts as lasting."""
 
     def __init__(self, writer: Writer, clock: Callable[[], float], boundary: RoundFaultBoundary = NO_BOUNDARY) -> None:
         self.boundary = boundary
         self._writer = writer
         self._clock = clock
         self._seen_since_s: dict[tuple[str, str], float] = {}  # by volume id and kind
-        self._takeovers: dict[str, str] = {}  # see Surroundings
+        self._takeovers: dict[str, str] = {}  # see VolumeContext
         self._examined_s = -math.inf
 
     async def work(self) -> None:
-        """One look at the volumes that may have a problem."""
+        """Checks the volumes that may have a problem once."""
         if len(self._writer.store.table(Volume)):
             # It needs NumPy, which is slow to load.
             await trio.to_thread.run_sync(
@@ -38,7 +38,7 @@ class VolumeProblems:
             await self._writer.commit(self.plan)
 
     def plan(self, draft: Draft) -> None:
-        """No operations while no problem begins, changes or ends."""
+        """Updates the volumes on which a problem began, changed or ended."""
         from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, VolumeContext, problems_of
 
         around, now_s = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers), self._clock()

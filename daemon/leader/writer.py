@@ -1,13 +1,12 @@
-"""Plans against the newest state and commits: what waits while a commit is under way is planned together.
+"""Plans changes against the newest state and commits them, batching those that queue up during a commit.
 
-All that changes the cluster's state on the leader goes through one `Writer`, so that two planners never race
-for the same object; compare-and-set still guards against what a former leader wrote.
+Every change of the cluster's state on the leader goes through one `Writer`, so two planners never race for the same
+object; compare-and-set still guards against a former leader's writes.
 
-The changes that have gathered are planned one after the other, each as if those before it had been committed
-(`Store.rehearsal`), and proposed together. Each remains a transaction of its own, with its own request id and
-answer, and demands what the one before it wrote: where that came to nothing, all that was planned upon it
-comes to nothing too and is planned anew. A plan that changes nothing, or refuses, is only believed when all
-before it is committed.
+Queued changes are planned in order, each as if the earlier ones were committed (`Store.rehearsal`), and proposed
+together. Each remains a separate transaction with its own request id and result, and requires what its predecessor
+wrote: if that one fails, all that were planned on top of it fail too and are planned again. The result of a plan
+that changes nothing, or refuses, counts only once all earlier ones are committed.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ UNKNOWN = (
 
 
 class Author(Protocol):
-    """Somebody whose changes are limited by their rights (daemon/access/call.py)."""
+    """Represents a caller whose changes are limited by their rights (daemon/access/call.py)."""
 
     @property
     def actor(self) -> str: ...
@@ -62,7 +61,7 @@ class Author(Protocol):
 
 
 class _Change(Generic[R]):
-    """One caller's change, planned once."""
+    """Holds one attempt to plan and commit a caller's change."""
 
     def __init__(self, plan: Plan[R], actor: str | Author, request_id: str) -> None:
         self.plan, self.actor, self.request_id = plan, actor, request_id
@@ -71,13 +70,13 @@ class _Change(Generic[R]):
         self.refusal: Exception | None = None  # what `plan` raised
         self.transaction: Transaction | None = None  # None where nothing changes
         self.proposal: Proposal | NotServed | None = None  # None: it is alone, and proposes itself
-        self.before: _Change[Any] | None = None  # planned upon it
+        self.before: _Change[Any] | None = None  # the change that this one was planned on top of
         self.ended = trio.Event()
         self.committed = False
 
 
 class Writer:
-    """The leader's only way to write."""
+    """Serialises all of the leader's writes to the store."""
 
     def __init__(
         self, member: Member, now_unix_ms: Callable[[], int], new_id: Callable[[], str], check: Check = lambda *_: None
@@ -99,10 +98,9 @@ class Writer:
     async def commit(self, plan: Plan[R], actor: str | Author = "leader", request_id: str = "") -> R:
         """Runs `plan(draft)`, commits the draft and returns the plan's value.
 
-        `actor` is a name only where the cluster acts on its own behalf, or on that of a host.
-
-        `plan` must not keep the store's objects, and cannot wait for anything. A plan without operations commits
-        nothing. Planned anew where something changed meanwhile. Raises Refused, also with what `plan` raised.
+        `actor` is a string only when the cluster acts on its own behalf or a host's. `plan` must not keep the
+        store's objects, and cannot wait. An empty draft commits nothing. After a conflict, `plan` runs again. Raises
+        Refused, or whatever `plan` raised.
         """
         return (await self.commit_with_revision(plan, actor, request_id))[0]
 
@@ -129,12 +127,12 @@ class Writer:
         raise Refused("the objects were changed again and again meanwhile; try again", Kind.UNAVAILABLE)
 
     def has_committed(self, request_id: str) -> bool:
-        """Whether a caller's request was carried out before: its answer was lost, and it is asked for again."""
+        """Returns whether this request was already committed, as when a caller retries after losing the reply."""
         tries = (self.store.outcome_of(self._request_id(request_id, attempt)) for attempt in range(CONFLICT_TRIES_MAX))
         return bool(request_id) and any(each is not None and each.code == TransactionResult.OK for each in tries)
 
     def _request_id(self, of_caller: str, attempt: int) -> str:
-        """A try that failed is remembered too, so the next has another id: the same one when the caller repeats."""
+        """Returns an attempt's id. Failed attempts are remembered too, so each has its own, stable across retries."""
         if not of_caller:
             return self._new_id()
         return f"{of_caller}-{attempt}" if attempt else of_caller
@@ -151,7 +149,7 @@ class Writer:
     # ---- planning -----------------------------------------------------------------------------
 
     def _plan_waiting(self) -> None:
-        """Plans and proposes what waits, unless something is under way."""
+        """Plans and proposes the queued changes, unless others are in flight."""
         if self._under_way or not self._waiting:
             return
         until_s, size = clock.monotonic_s() + TOGETHER_PLANNING_S, 0
@@ -216,7 +214,7 @@ class Writer:
     # ---- what came of it ----------------------------------------------------------------------
 
     async def _outcome(self, change: _Change[Any]) -> int | None:
-        """The revision at which it is committed; None where it has to be planned anew. Raises Refused."""
+        """Returns the revision at which the change committed, or None if it must be planned again. Raises Refused."""
         if change.transaction is None:
             if change.before is not None:
                 await change.before.ended.wait()
@@ -243,12 +241,12 @@ class Writer:
                     raise proposal
                 if proposal is not None:
                     return await proposal.result()
-                # A repeat of one of several finds what came of the first try, or a conflict.
+                # A retry of a batched change gets the first attempt's result, or a conflict.
                 return await self._member.propose(transaction, PROPOSE_TIMEOUT_S)
             except Ambiguous:
                 open_outcome, proposal = True, None  # the request id makes the repeat harmless
             except (NotLeader, Unavailable) as error:
-                if open_outcome:  # only of this try is it known that nothing came of it
+                if open_outcome:  # an earlier attempt may still have been committed
                     raise Refused(UNKNOWN, Kind.UNAVAILABLE) from error
                 raise NotLeading(NO_LEADER) from error
         raise Refused(UNKNOWN, Kind.UNAVAILABLE)

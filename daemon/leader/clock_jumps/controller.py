@@ -1,4 +1,4 @@
-"""Has stored times corrected when a leader takes office, and when its clock goes back."""
+"""Corrects stored times at the start of a term, and whenever the leader's clock goes back."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from proto.process import clock
 class ClockJumpController:
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
-        self._offset_s = math.inf  # of the time of day from the monotonic clock: the largest since the last correction
+        self._offset_s = math.inf  # wall clock minus monotonic clock: the largest since the last correction
 
     async def work(self) -> float | None:
         offset_s = clock.unix_s() - clock.monotonic_s()

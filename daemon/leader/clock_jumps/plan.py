@@ -38,7 +38,7 @@ _TIMES: Mapping[type[Message], Sequence[str]] = {
 
 
 def plan_correction(draft: Draft) -> None:
-    """As much as fits into one transaction. Each wait begins again."""
+    """Resets as many future times as fit into one transaction. Each affected wait starts again."""
     now_unix_ms = draft.now_unix_ms
     for kind, paths in _TIMES.items():
         stored: Any
@@ -56,7 +56,7 @@ def plan_correction(draft: Draft) -> None:
 
 
 def _ahead(store: Store, now_unix_ms: int) -> list[objects.Task]:
-    """Every new leader asks, and `_fields` would take ten times as long."""
+    """Returns the tasks updated in the future. Every new leader runs this, and `_fields` is ten times slower."""
     return [task for task in store.table(objects.Task) if task.meta.updated_unix_ms > now_unix_ms + SKEW_MS_MAX]
 
 

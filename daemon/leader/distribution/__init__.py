@@ -1,1 +1,1 @@
-"""How the leader gets to each host what it has to know: docs/development/distribution.md."""
+"""Sends each host the part of the cluster state that it needs. See docs/development/distribution.md."""

@@ -1,7 +1,7 @@
-"""Why a host needs the endpoints of a service: each reason is a channel (scopes.py). Pure.
+"""Decides why a host needs the endpoints of a service: each reason is a channel (scopes.py). Pure.
 
-These rules may give a host more than it needs, never less. They do not ask whether a policy allows a connection, only
-whether it names both ends: the caller's host must balance it, and the target's must recognise the caller.
+These rules may give a host more than it needs, never less. They do not check whether a policy allows a connection,
+only whether it names both ends: the caller's host must balance it, and the target's must recognise the caller.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def of_node(item: HostItem) -> frozenset[Channel]:
 
 @dataclass(frozen=True)
 class _Service:
-    """All of a service that its channels depend on."""
+    """Holds the properties of a service that its channels depend on."""
 
     named: Frontend  # as selectors see it
     published: bool
@@ -55,14 +55,14 @@ class _Service:
 
 @dataclass(frozen=True)
 class _Sides:
-    """Of a policy."""
+    """Holds the selectors of a policy's two sides: the services it selects, and their peers."""
 
     selectors: tuple[tuple[str, Selector], ...]  # each with its side
     ingress: bool
 
 
 class Channels:
-    """Follows services and policies. Services count while they are being removed: their tasks still run."""
+    """Tracks services and policies. A service that is being removed still counts, because its tasks still run."""
 
     def __init__(self) -> None:
         self.boundary = FaultBoundary(DISTRIBUTION)
@@ -79,7 +79,7 @@ class Channels:
         return self._services.keys() | self._policies.keys()
 
     def offered(self, service_id: str, networks: Iterable[str]) -> frozenset[Channel]:
-        """`networks`: of its endpoints."""
+        """Returns the channels that a service is offered on. `networks` are those of its endpoints."""
         sides = self._sides.get(service_id, ())
         channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", each) for each in networks)}
         if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
@@ -95,7 +95,7 @@ class Channels:
     def of_task(self, task: objects.Task, node: objects.Node) -> frozenset[Channel]:
         container = spec_of(task).container
         channels = {service_channel(task.service_id), *(("network", each) for each in task.networks)}
-        channels.update(("vip", each) for each in container.dns_servers)  # its host asks them in its place
+        channels.update(("vip", each) for each in container.dns_servers)  # its host queries them on its behalf
         for side, policy_id in self._sides.get(task.service_id, ()):
             channels.add((_PEER if side == _SELECTED else _SELECTED, policy_id))
         if container.host_network and node.meta.labels.get(ENDPOINTS_LABEL) != NEEDED:
@@ -103,12 +103,12 @@ class Channels:
         return frozenset(channels)
 
     def set_service(self, service_id: str, service: objects.Service | None) -> set[str]:
-        """The services whose channels, or whose tasks' channels, may be others now."""
+        """Records a service. Returns the services whose channels, or whose tasks' channels, may have changed."""
         known, sides = self.boundary.run(service_id, _with_sides, service) or (None, None)
         return self._set_service(service_id, known) | self._set_policy(service_id, sides)
 
     def set_policy(self, policy_id: str, policy: objects.Policy | None) -> set[str]:
-        """As `set_service`."""
+        """Records a policy, and returns the affected services as `set_service` does."""
         return self._set_policy(
             policy_id, self.boundary.run(policy_id, lambda: _sides(policy_value(policy)) if policy else None)
         )
@@ -172,7 +172,7 @@ class Channels:
         _enter(self._sides, service_id, channel, present=present)
 
     def _note_public(self, policy_id: str) -> Collection[str]:
-        """Its peers, if that has changed."""
+        """Updates whether a policy guards a published port. Returns its peers if that changed."""
         selected = self._members.get((_SELECTED, policy_id), ())
         public = any(self._services[each].published for each in selected) and self._policies[policy_id].ingress
         if public == (policy_id in self._public):
@@ -209,7 +209,7 @@ def _service(service: objects.Service | None) -> _Service | None:
 
 
 def _sides(policy: Policy | None) -> _Sides | None:
-    """None where it names no services as peers."""
+    """Returns the policy's selectors, or None if it names no services as peers."""
     if policy is None:
         return None
     rules = (*(policy.ingress or ()), *(policy.egress or ()))

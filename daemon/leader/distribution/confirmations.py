@@ -1,7 +1,7 @@
-"""Which hosts have yet to confirm which changes, and so up to which revision a matter is settled. Pure.
+"""Tracks which hosts have yet to confirm which changes, and so up to which revision a topic is settled. Pure.
 
-A matter is the id of a service, for the withdrawal of its endpoints, or COMMON. Only hosts that are up are waited for,
-with or without a session: the balancers of a host go on working while its daemon is away.
+A topic (`matter`) is COMMON, or a service id for the withdrawal of its endpoints. Only hosts that are up are waited
+for, with or without a session: a host's balancers keep working while its daemon is away.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-COMMON = "/common"  # what all hosts are told
-ANY = "/any"  # holds up every matter: it is not known what the host knows
-WAITS_OF_HOST_MAX = 1_024  # more become one, for any matter
+COMMON = "/common"  # the state that all hosts receive
+ANY = "/any"  # blocks every topic, because the host's state is unknown
+WAITS_OF_HOST_MAX = 1_024  # more are merged into one wait for ANY
 
 
 @dataclass(eq=False, slots=True)
 class _Wait:
-    """Its matters are settled only up to `settled` until all of `hosts` stand at `revision`."""
+    """Holds its topics at revision `settled` until all of `hosts` have confirmed `revision`."""
 
     settled: int
     revision: int
@@ -26,30 +26,30 @@ class _Wait:
 
 
 class Confirmations:
-    """`advanced` collects the matters that may be settled further than before; its reader empties it."""
+    """Tracks pending confirmations. `advanced` collects the topics that may have progressed; its reader clears it."""
 
     def __init__(self, revision: int) -> None:
         self.revision = revision  # the newest
         self.advanced: set[str] = set()
         self._confirmed: dict[str, int] = {}  # by node id
         self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
-        self._open: dict[str, Counter[int]] = {}  # matter -> number of waits, by their `settled`
+        self._open: dict[str, Counter[int]] = {}  # topic -> number of waits, by their `settled`
 
     def settled(self, matter: str) -> int:
-        """Every host that is up has applied all changes of the matter up to this revision."""
+        """Returns the revision up to which every host that is up has applied all changes of the topic."""
         return min(min(self._open.get(each) or (self.revision,)) for each in (matter, ANY))
 
     def is_clean(self) -> bool:
         return not self._open
 
     def standing(self, node_id: str) -> int:
-        """The same as `settled`, of one host and all matters."""
+        """Returns the revision up to which one host has applied the changes of all topics."""
         if node_id not in self._waits:
             return self._confirmed.get(node_id, 0)
         return min((wait.settled for wait in self._waits[node_id]), default=self.revision)
 
     def expect(self, matters: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
-        """These hosts are sent a change at the newest revision."""
+        """Starts waiting for these hosts to confirm the newest revision."""
         hosts = {each for each in node_ids if each in self._waits and self._confirmed.get(each, 0) < self.revision}
         if not hosts:
             return
@@ -64,13 +64,13 @@ class Confirmations:
                 self.expect([ANY], [node_id], standing)
 
     def confirm(self, node_id: str, revision: int) -> None:
-        """A revision beyond the newest is of another history: the cluster was restored."""
+        """Records a confirmation. Ignores a revision beyond the newest: it predates a restore of the cluster."""
         if self._confirmed.get(node_id, 0) < revision <= self.revision:
             self._confirmed[node_id] = revision
             self._release(node_id, revision)
 
     def set_up(self, node_id: str) -> bool:
-        """Whether it was not up, and has to confirm the newest revision: it may have missed any change."""
+        """Marks a host as up. Returns True if it was not and may have missed changes, so that it must confirm."""
         if node_id in self._waits:
             return False
         self._waits[node_id] = deque()

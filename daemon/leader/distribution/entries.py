@@ -1,6 +1,6 @@
-"""Items as the bytes that are sent, made once for all hosts. Pure.
+"""Serialises each item once for all hosts. Pure.
 
-Serialised protobuf messages may be joined, so a `HostState` is a header followed by any of these entries.
+Serialised protobuf messages can be concatenated, so a `HostState` is a header followed by any of these entries.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def digest_entry(part: str, digest: int) -> Entries:
 
 
 class Parts:
-    """The entries of each part (daemon/node/host/state_parts.py), and a digest that depends on nothing but them."""
+    """Holds the entries of each part (daemon/node/host/state_parts.py), and a digest that depends only on them."""
 
     def __init__(self) -> None:
         self._entries: dict[str, Entries] = {}
@@ -38,7 +38,7 @@ class Parts:
         self._joined: dict[str, bytes] = {}
 
     def set(self, part: str, key: str, item: HostItem | None) -> bytes:
-        """Returns the entry that tells a host of it."""
+        """Sets or removes an item, and returns the entry to send to hosts."""
         entries, digest = self._entries.setdefault(part, {}), self.digest(part)
         if key in entries:
             digest ^= _digest(entries.pop(key))
@@ -52,18 +52,18 @@ class Parts:
         return entries.get(key) or removal(key)
 
     def digest(self, part: str) -> int:
-        """0 of an empty part."""
+        """Returns the part's digest, which is 0 if it is empty."""
         return self._digests.get(part, 0)
 
     def stamp(self, part: str) -> Entries:
-        """Goes with every change of the part."""
+        """Returns the digest entry that is sent with every change of the part."""
         return digest_entry(part, self.digest(part))
 
     def entries(self, part: str) -> Mapping[str, bytes]:
         return self._entries.get(part, {})
 
     def whole(self, part: str) -> bytes:
-        """All entries of a part, and its digest."""
+        """Returns all entries of a part, followed by its digest."""
         joined = self._joined.get(part)
         if joined is None:
             joined = b"".join([*self.entries(part).values(), *self.stamp(part).values()])

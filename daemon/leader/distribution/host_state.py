@@ -1,9 +1,9 @@
-"""What each host has to know of the cluster, complete or as changes. Pure.
+"""Derives the cluster state that each host needs, in full or as deltas. Pure.
 
-The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts, and
-distribution/ decides who gets which endpoints. A host's own part is the tasks that it has not reported gone, the names
-of those whose logs it is to keep, and the volumes that it holds. Items are compared with those sent before:
-a change of the store that hosts have no use for wakes up nobody.
+The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts,
+and plan.py decides who gets which endpoints. A host's own part is the tasks that it has not reported gone, the names
+of those whose logs it must keep, and the volumes that it holds. Items are compared with those sent before, so a
+store change that is irrelevant to hosts wakes none of them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ HOLDERS_TOLD_MAX = 16  # of an image, besides the voters; hosts find further sou
 
 @dataclass(frozen=True)
 class Deltas:
-    """Changes up to one revision: for every host, and for those that have their own."""
+    """Holds the changes up to one revision: those for all hosts, and those for individual hosts."""
 
     common: HostState
     per_node: dict[str, HostState] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class Deltas:
 
 
 class HostStates:
-    """Follows `store` by change batches. It keeps no messages of its own: each would take kilobytes."""
+    """Follows `store` by change batches. It keeps no protobuf messages of its own, since each takes kilobytes."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -75,21 +75,21 @@ class HostStates:
         return [_own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
 
     def task_ids(self, node_id: str) -> list[str]:
-        """Of those that the host is told of."""
+        """Returns the ids of the tasks that are sent to the host."""
         return [key.removeprefix("task/") for key in self._own.get(node_id, ()) if key.startswith("task/")]
 
     def task(self, node_id: str, task_id: str) -> objects.Task | None:
         return cast(objects.Task | None, self._own.get(node_id, {}).get(f"task/{task_id}"))
 
     def complete(self, node_id: str) -> HostState:
-        """All that one host may have to know: with every endpoint."""
+        """Returns everything that one host could need, including every endpoint."""
         state = HostState(complete=True, revision=self.revision, put=self.common_items(), names_logs=True)
         state.put.extend(self.own_items(node_id))
         return state
 
     def advance(self, batch: ChangeBatch) -> Deltas:
-        """Takes a batch in; only what differs from what hosts know already. The store must stand at the
-        batch's revision or beyond: derived items are made of what it holds now."""
+        """Applies a batch and returns what differs from the state that hosts already have. The store must be at the
+        batch's revision or later, because items are derived from its current contents."""
         self.revision = max(self.revision, batch.revision)
         deltas = Deltas(HostState(revision=self.revision))
         for key, item in self._derived(batch).items():
@@ -104,7 +104,7 @@ class HostStates:
         return deltas
 
     def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
-        """Own items that a batch may have changed, each once."""
+        """Returns the per-host items that a batch may have changed, each once."""
         if batch.resync:
             found = [*((key, None, "") for key in self._holder), *self._all_own()]
         else:
@@ -112,7 +112,7 @@ class HostStates:
         return {own[0]: own for own in found}.values()
 
     def _own_of(self, change: Change) -> list[OwnItem]:
-        """Own items that a change may have changed."""
+        """Returns the per-host items that a change may affect."""
         if change.table == "tasks":
             return self._task_items(change.id, self._store.get(objects.Task, change.id))
         if change.table == "services" and _images_of(change.before) != _images_of(change.after):
@@ -126,7 +126,7 @@ class HostStates:
         return []
 
     def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
-        """Common items that a batch may have changed; None where there is none any more."""
+        """Returns the common items that a batch may have changed, with None for removed ones."""
         seen: dict[str, HostItem | None] = {}
         before = self._partial, self._stretched
         self._partial, self._stretched = partial_by_default(self._store), is_any_stretched(self._store)
@@ -227,14 +227,14 @@ class HostStates:
         return item
 
     def _endpoint(self, task_id: str) -> HostItem | None:
-        """A service without its frontend has no endpoints either: hosts would not know its policy."""
+        """Returns a task's endpoint, or None if its service's frontend failed: hosts would not know its policy."""
         task = self._store.get(objects.Task, task_id)
         withheld = task is not None and task.service_id in self._frontends.faults
         return self._endpoints.run(task_id, _endpoint_item, self._store, None if withheld else task)
 
     def _task_items(self, task_id: str, task: objects.Task | None) -> list[OwnItem]:
-        """The task itself while something of it is on its host, its log for as long as it is remembered, and the
-        images that its successor will need."""
+        """Returns a task's items: the task while anything of it is on its host, its log while the task is stored,
+        and the images that its replacement will need."""
         key, log_key, ahead_key = f"task/{task_id}", f"log/{task_id}", f"ahead/{task_id}"
         if task is None or not task.node_id:
             return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
@@ -260,7 +260,7 @@ class HostStates:
             deltas.common.put.append(item)
 
     def _set_own(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
-        """Puts an own item where it belongs; (node id, item or None for removal) of each host concerned."""
+        """Stores a per-host item. Returns (node id, the item or None for a removal) for each affected host."""
         concerned: list[tuple[str, Source | None]] = []
         holder = self._holder.get(key, "")
         if holder and (item is None or holder != node_id):
@@ -290,7 +290,7 @@ def _own_item(key: str, source: Source) -> HostItem:
 
 
 def _differs_for_host(key: str, before: Source, after: Source) -> bool:
-    """Whether a host must hear of a change. What it reported itself it knows: that comes back to it only in a
+    """Returns whether a change must be sent to the host. What the host itself reported is sent back only in a
     complete state."""
     if before is after or key.startswith("log/"):
         return False
@@ -305,7 +305,7 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
 
 
 def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostItem | None]:
-    """Of a kind that hosts know as it is stored."""
+    """Returns the item for an object of a kind that hosts receive as it is stored."""
     kind = kind_of_table(table)
     if kind is None or not kind.for_hosts:
         return {}
@@ -316,7 +316,7 @@ def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostIte
 def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
     item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
     getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
-    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_TOLD_MAX:  # a further one changes nothing
+    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_TOLD_MAX:  # more holders change nothing
         voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
         item.image.node_ids[HOLDERS_TOLD_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_TOLD_MAX:]))
         item.image.meta.version = item.image.meta.updated_unix_ms = 0
@@ -333,7 +333,7 @@ def _node_items(store: Store) -> list[HostItem]:
 
 
 def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool) -> HostItem:
-    """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
+    """Returns a node's identity and addresses, without its state, which changes often and which hosts do not need."""
     told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
     labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
     metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
@@ -372,12 +372,12 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
 
 
 def _as_endpoints_see(node: objects.Node) -> tuple[object, ...]:
-    """All that the endpoints on it depend on: whether it is there, and what weights and zones are told by."""
+    """Returns the node fields that its endpoints depend on: its state, and what determines weights and zones."""
     return (node.state, node.role, node.meta.name, dict(node.meta.labels), node.description.architecture)
 
 
 def _as_traffic_goes(service: objects.Service) -> tuple[object, ...]:
-    """All that the endpoints of its tasks depend on: how they are weighed, and which side of a change has traffic."""
+    """Returns the service fields that its endpoints depend on: their weighting, and which version gets traffic."""
     return (service.spec.balance, service.traffic, service.HasField("traffic"))
 
 
@@ -409,12 +409,12 @@ def _endpoint_item(store: Store, task: objects.Task | None) -> HostItem | None:
 
 
 def _images_of(stored: Message | None) -> tuple[int, set[str]] | None:
-    """All of a service that `next_images` depends on."""
+    """Returns the service fields that `next_images` depends on."""
     return (stored.generation, digests_of(stored)) if isinstance(stored, objects.Service) else None
 
 
 def _as_its_host_sees(task: objects.Task) -> objects.Task:
-    """A resumable task is what it was before it was lost: its host must neither stop it nor cut it off."""
+    """Returns a resumable task as it was before it was lost, so that its host neither stops nor isolates it."""
     if not resumable(task):
         return task
     kept = objects.Task()
@@ -427,8 +427,8 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
 
 
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:
-    """Every host looks for the data of a volume with a search, and keeps whatever could be those data. For
-    one of which data lie unused, it only keeps them."""
+    """Returns the item that makes every host search for a volume's data and keep whatever could be them. If the
+    volume only has unused data, hosts keep them without searching."""
     if volume is None or not (volume.HasField("search") or any(each.kind == UNUSED_DATA for each in volume.problems)):
         return None
     item = HostItem(key=f"sought/{volume.meta.id}")
@@ -439,7 +439,7 @@ def _sought_item(volume: objects.Volume | None) -> HostItem | None:
 
 
 def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
-    """For its host, and for each that has a copy."""
+    """Returns the volume's items for its host and for each host that has a copy."""
     if volume is None:
         return []
     keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}

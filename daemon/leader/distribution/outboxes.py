@@ -1,7 +1,8 @@
-"""What waits to be sent in each session, and when it goes.
+"""Queues the changes for each session and decides when to send them.
 
-A message costs the leader far more than an item in it, so changes for many hosts are held for a time in proportion to
-their number. Whatever is sent to a host takes along all that is held for it: a host never sees changes out of order.
+A message costs the leader far more than an item in it, so changes for many hosts are delayed in proportion to the
+number of hosts. Every message to a host includes all that is queued for it, so a host never sees changes out of
+order.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ PROMPT_S_MAX = 0.05  # in which the replacement of a task that has failed is usu
 CROWD_S = 0.5
 CHANGES_PENDING_MAX = 256  # of one session, before they are merged
 ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
-COMPLETE_BYTES_MAX = 64 << 20  # of complete states on their way
-COMPLETE_S_MAX = 1.0  # for which one counts: its host may never read it
+COMPLETE_BYTES_MAX = 64 << 20  # of complete states in flight
+COMPLETE_S_MAX = 1.0  # how long one counts as in flight: its host may never read it
 
 
 @dataclass(eq=False)
 class Outbox:
-    """Of one session."""
+    """Holds the changes queued for one session."""
 
     node_id: str
     digests: Mapping[str, int] | None  # of what the host has, while it is owed a complete state
@@ -49,12 +50,12 @@ class Outbox:
         self.wake.set()
 
     def has_news(self) -> bool:
-        """Whether an instruction is due."""
+        """Returns whether an instruction is due."""
         return self.wake.is_set() or self.digests is not None
 
 
 class _Crowd:
-    """The hosts whose endpoints have changed lately. Many changes for a few hosts each cost as much as one for all."""
+    """Counts the hosts with recent endpoint changes: many changes for a few hosts each cost as much as one for all."""
 
     def __init__(self) -> None:
         self._hosts: set[str] = set()
@@ -69,9 +70,10 @@ class _Crowd:
 
 
 class CompleteStates:
-    """Bounds those on their way: when all hosts come at once, their states would not fit into memory.
+    """Limits the complete states in flight, which would not fit into memory if all hosts connected at once.
 
-    There is no queue. In one, every host would wait until it is about to give up."""
+    There is deliberately no queue: in one, every host would wait until it is about to time out.
+    """
 
     def __init__(self) -> None:
         self._sending: dict[object, tuple[float, int]] = {}  # since when, and how many bytes; oldest first
@@ -101,18 +103,18 @@ class CompleteStates:
 
 
 class Outboxes:
-    """Of one time in office."""
+    """Manages the outboxes of all sessions for one term."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._changes = store.watch()
         self._plan = Distribution(store)
-        self._torn = False  # a batch was taken in only in part
+        self._torn = False  # a batch was only partly applied
         self._outboxes: dict[str, Outbox] = {}
         self._reported: dict[str, int] = {}  # by node id, of those in session
         self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
         self._crowd = _Crowd()
-        self._waiting: dict[str, dict[str, None]] = {}  # matter -> hosts to tell when it is settled further
+        self._waiting: dict[str, dict[str, None]] = {}  # topic -> hosts to notify when it progresses
         self.complete_states = CompleteStates()
 
     @property
@@ -123,7 +125,7 @@ class Outboxes:
         self._changes.close()
 
     def open(self, node_id: str, digests: Mapping[str, int]) -> Outbox:
-        """Takes the place of the host's earlier one."""
+        """Creates an outbox for the host, replacing any earlier one."""
         outbox = self._outboxes[node_id] = Outbox(node_id, digests)
         outbox.notify()
         return outbox
@@ -134,7 +136,7 @@ class Outboxes:
             self._reported.pop(outbox.node_id, None)
 
     def confirm(self, node_id: str, revision: int) -> None:
-        """The host's balancers stand at this revision."""
+        """Records that the host's balancers have applied this revision."""
         self._reported[node_id] = revision
         self._plan.confirmations.confirm(node_id, revision)
         self._tell_waiting()
@@ -144,7 +146,7 @@ class Outboxes:
         return self._reported.get(node_id, 0)
 
     def ask_to_confirm(self, revision: int) -> bool:
-        """See Sessions."""
+        """Implements `Sessions.ask_to_confirm`."""
         if self._plan.revision < revision:
             return False
         behind = [node_id for node_id in self._outboxes if self.reported(node_id) < revision]
@@ -152,21 +154,21 @@ class Outboxes:
         return True
 
     def common_revision(self) -> int:
-        """Every host that is up has applied the common changes up to here that anybody waits for (plan.py)."""
+        """Returns the revision up to which every host that is up has applied the awaited common changes (plan.py)."""
         return self._plan.confirmations.settled(COMMON)
 
     def standing(self, node_id: str) -> int:
-        """The same of one host."""
+        """Returns the revision up to which one host has applied all awaited changes."""
         return self._plan.confirmations.standing(node_id)
 
     def withdrawn_revision(self, node_id: str) -> int:
-        """`HostInstruction.cluster_network_revision`, for a host without news."""
+        """Returns `HostInstruction.cluster_network_revision` for a host with no instruction due."""
         if self._plan.confirmations.is_clean():
             return self._plan.revision
         return min(self._plan.withdrawals(node_id).values(), default=self._plan.confirmations.settled(ANY))
 
     def take(self, outbox: Outbox, instruction: HostInstruction) -> bytes:
-        """`instruction` serialised, with all that there is for the host."""
+        """Empties the outbox, and returns `instruction` serialised with its contents."""
         outbox.wake = trio.Event()
         state = self._state(outbox)
         instruction.cluster_network_revision = lowest = self.withdrawn_revision(outbox.node_id)
@@ -191,7 +193,7 @@ class Outboxes:
         return state
 
     async def distribute(self) -> None:
-        """Queues the next changes, and meanwhile lets go what is due; after a failure, the complete state."""
+        """Queues the next changes, releasing delayed ones while it waits. After a failure, resends complete states."""
         if self._torn:
             self._start_over()
             return
@@ -238,7 +240,7 @@ class Outboxes:
                     heapq.heappush(self._held, (due_s, node_id))
 
     def _release_due(self) -> float:
-        """Returns when the next is due."""
+        """Wakes the outboxes that are due, and returns when the next one is."""
         now_s = trio.current_time()
         while self._held and self._held[0][0] <= now_s:
             outbox = self._outboxes.get(heapq.heappop(self._held)[1])
@@ -247,7 +249,7 @@ class Outboxes:
         return self._held[0][0] if self._held else math.inf
 
     def _tell_waiting(self) -> None:
-        """Other hosts hear of it with their next heartbeat."""
+        """Wakes the hosts that wait for a topic that has progressed. The others learn at their next heartbeat."""
         advanced = self._plan.confirmations.advanced
         for matter in list(self._waiting) if ANY in advanced else sorted(advanced):
             for node_id in self._waiting.pop(matter, ()):

@@ -1,6 +1,6 @@
-"""From a change of the store to who is sent what, how soon, and who has to confirm it. Pure.
+"""Decides which hosts are sent a store change, how soon, and which of them must confirm it. Pure.
 
-`whole` is the full path: all that a host has to know now. The deliveries of `advance` keep a host equal to it.
+`Distribution` can build a host's complete state at any time. The deliveries from `advance` keep a host equal to it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _NODE = ""  # as the reason of a subscription; the others are ids of tasks
 
 
 class Pace(enum.Enum):
-    """Where a delivery is for many hosts."""
+    """Says how long a delivery to many hosts may be delayed."""
 
     AT_ONCE = "never held"
     PROMPT = "hardly held, unless the host was sent something a moment ago"
@@ -37,7 +37,7 @@ class Pace(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """Without entries, it hastens what is held for the hosts, or asks them to confirm."""
+    """Carries entries to hosts. Without entries, it flushes what is queued for them or asks them to confirm."""
 
     node_ids: Collection[str] | None  # None: all
     entries: Entries
@@ -47,7 +47,7 @@ class Delivery:
 
 @dataclass
 class _Gathered:
-    """Changes of the endpoints of one service, or of all on one channel."""
+    """Collects the endpoint changes of one service, or of all services on one channel."""
 
     entries: Entries = field(default_factory=dict)
     prompt: bool = False  # traffic is to stop, or a new task to be let in
@@ -91,7 +91,7 @@ class Distribution:
             self._scopes.set_offer(service_id, self._offered(service_id))
 
     def whole(self, node_id: str, digests: Mapping[str, int]) -> bytes:
-        """A complete `HostState`, without the parts that the host has according to `digests`."""
+        """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
         parts, left = self._parts, dict(digests)
         state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
@@ -101,12 +101,12 @@ class Distribution:
         return b"".join([state.SerializeToString(), *stale])
 
     def withdrawals(self, node_id: str) -> dict[str, int]:
-        """For each service with a task on the host that has no ready endpoint: up to which revision it is settled."""
+        """Returns the settled revision of each service that has a task without a ready endpoint on the host."""
         tasks = self._tasks.get(node_id, {})
         return {tasks[each]: self.confirmations.settled(tasks[each]) for each in tasks if each not in self._ready}
 
     def advance(self, batch: ChangeBatch) -> list[Delivery]:
-        """The deliveries are to be queued in their order."""
+        """Applies a batch and returns the deliveries, which must be queued in order."""
         deltas = self._states.advance(batch)
         self.confirmations.revision = self.revision
         self._deliveries = []
@@ -140,7 +140,7 @@ class Distribution:
         return before | self._channels.known_ids()
 
     def _follow_nodes(self, batch: ChangeBatch) -> None:
-        """Who is waited for."""
+        """Updates the set of hosts whose confirmations are awaited."""
         changed = {change.id for change in batch.changes if change.table == "nodes"}
         if batch.resync:
             changed = {*self._tasks, *(node.meta.id for node in self._store.table(objects.Node))}
@@ -174,7 +174,7 @@ class Distribution:
         self._deliveries.append(Delivery(_ids(items, "node"), {}, Pace.AT_ONCE))
 
     def _send_endpoints(self, items: Mapping[str, HostItem | None], before: Mapping[str, HostItem]) -> set[str]:
-        """To the hosts that know their services so far. Returns those services."""
+        """Sends endpoint changes to the hosts that already know their services. Returns those services."""
         by_service: dict[str, _Gathered] = defaultdict(_Gathered)
         owners = set()
         for key, item in items.items():
@@ -224,7 +224,7 @@ class Distribution:
             self._ready.discard(endpoint.task_id)
 
     def _offered(self, service_id: str) -> frozenset[Channel]:
-        """A service without endpoints has nothing to offer."""
+        """Returns the channels that a service is offered on: none if it has no endpoints."""
         networks = self._networks.get(service_id)
         return self._channels.offered(service_id, networks) if networks else frozenset()
 
@@ -244,7 +244,7 @@ class Distribution:
         return reasons
 
     def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:
-        """What is added comes first: a task that takes the place of another one changes nothing."""
+        """Updates subscriptions, additions first, so that replacing one task by another changes nothing."""
         wanted = {reason: self._subscribed(*reason) for reason in sorted(reasons)}
         for (node_id, reason), subscribed in sorted(wanted.items(), key=lambda pair: not pair[1]):
             gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
@@ -270,7 +270,7 @@ class Distribution:
         return self._channels.of_task(task, node.node) if task is not None else frozenset()
 
     def _rescope(self, service_ids: Collection[str], node_ids: Collection[str], *, gain: bool) -> None:
-        """A host goes on counting for withdrawals until it has confirmed that it has dropped a service."""
+        """Sends services to hosts, or removes them. Withdrawals wait for a host until it confirms the removal."""
         if not service_ids or not node_ids:
             return
         entries: Entries = {}
@@ -288,7 +288,7 @@ class Distribution:
 
 
 def _split(deltas: Deltas) -> tuple[dict[str, HostItem | None], dict[str, HostItem | None]]:
-    """The endpoints that changed, and the other common items; None where one is removed."""
+    """Returns the changed endpoints and the other changed common items, with None for removed ones."""
     items: dict[str, HostItem | None] = {item.key: item for item in deltas.common.put}
     items.update(dict.fromkeys(deltas.common.removed_keys))
     endpoints = {key: item for key, item in items.items() if kind_of(key) == "endpoint"}

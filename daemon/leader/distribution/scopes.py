@@ -1,7 +1,7 @@
-"""Which host gets the endpoints of which service. Pure.
+"""Tracks which host gets the endpoints of which service. Pure.
 
 Hosts subscribe to channels, such as a network, and services are offered on channels (channels.py). A host knows a
-service if they have one in common. Nothing is kept for each pair of host and service.
+service if they share a channel. Nothing is stored per pair of host and service.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ Channel = tuple[str, str]  # kind, and an id where the kind has several
 
 
 class Scopes:
-    """Each change takes time in proportion to what is gained or lost."""
+    """Matches subscriptions with offers. Each change takes time in proportion to what is gained or lost."""
 
     def __init__(self) -> None:
         self._hosts: dict[Channel, set[str]] = {}
@@ -39,7 +39,7 @@ class Scopes:
             self._offered[service_id] = channels
 
     def offer(self, service_id: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
-        """As `set_offer`. The hosts that gain the service, and those that lose it."""
+        """Calls `set_offer`, and returns the hosts that gain the service and those that lose it."""
         before = self.channels_of(service_id)
         added, removed = channels - before, before - channels
         self.set_offer(service_id, channels)
@@ -48,7 +48,7 @@ class Scopes:
         return gained, lost
 
     def subscribe(self, node_id: str, reason: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
-        """All that a host needs for one reason, such as a task. The services that it gains, and those that it loses."""
+        """Sets a host's channels for one reason, such as a task. Returns the services it gains and those it loses."""
         before = self._reasons.pop((node_id, reason), frozenset())
         if channels:
             self._reasons[node_id, reason] = _shared(channels)
@@ -71,7 +71,7 @@ class Scopes:
 
 @lru_cache(maxsize=4096)
 def _shared(channels: frozenset[Channel]) -> frozenset[Channel]:
-    """The tasks of a service have equal ones."""
+    """Interns a set of channels, since the tasks of a service have equal sets."""
     return channels
 
 

@@ -1,14 +1,14 @@
-"""The cluster's way from one way of sending to another without losing a packet: one safe step at a time. Pure.
+"""Moves the cluster from one encryption epoch to another in safe steps that lose no packet. Pure.
 
-Hosts send by one way (an epoch of keys, or 0: in the clear) and receive by one or two. The steps and their conditions:
+Hosts send with one epoch of keys (0 means unencrypted) and accept one or two. The steps and their conditions:
 
-    take    a way is added to those received     nobody sends by it yet
-    switch  hosts send by it                     every host that is up takes it, has told its key and knows the others'
-    drop    the former way is received no more   every host that is up sends by the new one, for a while
+    accept  the new epoch is also accepted       no host sends with it yet
+    switch  hosts send with it                   all hosts that are up accept it and have exchanged their keys
+    drop    the old epoch is no longer accepted  all hosts that are up have sent with the new one for a while
 
-Invariants: what is sent by is among what is received; two ways are received at most; a step is made only when every
-host that is up has acknowledged the step before; an epoch's number never comes back, and two that are received at the
-same time are an even and an odd one (each has a device of its own).
+Invariants: the sending epoch is always accepted; at most two epochs are accepted; a step is taken only when every
+host that is up has acknowledged the previous one; an epoch number is never reused; and of two epochs accepted at
+once one is even and one odd (each has its own device).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CLEAR = 0
 
 @dataclass(frozen=True)
 class Mode:
-    """`objects.EncryptionState` as a value."""
+    """Represents `objects.EncryptionState` as an immutable value."""
 
     sending: int = CLEAR
     receiving: tuple[int, ...] = (CLEAR,)
@@ -45,7 +45,7 @@ def way_of(state: objects.EncryptionState) -> Mode:
 
 
 def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
-    """The next step, if there is one that is safe now. `acknowledged_revision`: every host that is up stands there."""
+    """Takes the next step if one is safe now. Every host that is up has applied `acknowledged_revision`."""
     for cluster in draft.store.table(objects.Cluster):
         way, goal = way_of(cluster.encryption), goal_of(cluster, draft.now_unix_ms)
         if goal == way.sending and not way.others:
@@ -59,13 +59,13 @@ def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
 
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:
-    """Whether hosts send and receive by the wanted way alone."""
+    """Returns whether hosts send and receive with the target epoch only."""
     ways = ((way_of(each.encryption), goal_of(each, now_unix_ms)) for each in store.table(objects.Cluster))
     return all(goal == way.sending and not way.others for way, goal in ways)
 
 
 def goal_of(cluster: objects.Cluster, now_unix_ms: int) -> int:
-    """By which way hosts should send; a number that is not in use yet where new keys are due."""
+    """Returns the epoch that hosts should send with: an unused number if new keys are due."""
     way, state = way_of(cluster.encryption), cluster.encryption
     if cluster.network.encryption != objects.ENCRYPTION_WIREGUARD:
         return CLEAR
@@ -79,20 +79,21 @@ def goal_of(cluster: objects.Cluster, now_unix_ms: int) -> int:
 
 
 def next_epoch(way: Mode) -> int:
-    """Never used before, and of the other kind than the one that is sent by."""
+    """Returns an unused epoch whose parity differs from that of the sending epoch."""
     epoch = way.epoch_last + 1
     return epoch + 1 if way.sending and epoch % 2 == way.sending % 2 else epoch
 
 
 def step(way: Mode, goal: int, *, follows: bool, rested: bool, ready: bool) -> Mode | None:
-    """The next step towards sending by `goal`; None where there is nothing to do, or it is to be waited for.
+    """Returns the next step towards sending with `goal`, or None if there is nothing to do yet.
 
-    `follows`: every host that is up acknowledged `way` and the keys of the others; `rested`: hosts have sent by
-    `way.sending` long enough; `ready`: every host that is up has a key of `goal`."""
+    `follows`: every host that is up has acknowledged `way` and the others' keys; `rested`: hosts have sent with
+    `way.sending` long enough; `ready`: every host that is up has a key for `goal`.
+    """
     if not follows:
         return None
     if goal == way.sending:
-        # A way that nobody has sent by since may go at once.
+        # An epoch that no host has sent with can be dropped at once.
         never_used = all(epoch > way.sending for epoch in way.others) and way.sending != CLEAR
         return _without_others(way) if way.others and (rested or never_used) else None
     if goal in way.receiving:
@@ -111,15 +112,16 @@ def nodes_up(store: Store) -> list[objects.Node]:
 
 
 def revision_to_follow(cluster: objects.Cluster, nodes: Sequence[objects.Node]) -> int:
-    """Who stands here knows the last step and every key."""
+    """Returns the revision at which a host knows the last step and every key."""
     return max([cluster.meta.version, *(node.meta.version for node in nodes)])
 
 
 def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[objects.Node]:
-    """Hosts that could not be reached, or not send, by `goal`.
+    """Returns the hosts that could not send or receive with epoch `goal`.
 
-    One that cannot encrypt keeps a cluster from beginning to, which would cut it off; it does not keep one that
-    does from changing its keys, for it is cut off already."""
+    A host that cannot encrypt blocks turning encryption on, which would cut it off. It does not block a key
+    rotation, because it is cut off already.
+    """
     if goal == CLEAR:
         return []
     return [
@@ -144,7 +146,7 @@ def _at(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluste
 
 
 def state_at_start(settings: objects.NetworkSettings, now_unix_ms: int) -> objects.EncryptionState:
-    """Of a new cluster: one that is to encrypt never sends in the clear."""
+    """Returns the state of a new cluster. One that is to encrypt never sends unencrypted."""
     if settings.encryption != objects.ENCRYPTION_WIREGUARD:
         return objects.EncryptionState()
     return objects.EncryptionState(

@@ -1,4 +1,4 @@
-"""Where the cluster is on its way to the encryption that is wanted, in words. Pure."""
+"""Describes the cluster's progress towards the requested encryption. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from spec.words import names_text
 def encryption_reply(
     store: Store, acknowledged_revision: int, network_revision: dict[str, int], now_unix_ms: int
 ) -> control.EncryptionReply:
-    """`network_revision`: where each host stands that is in session, by node id."""
+    """Builds the status reply. `network_revision` is the applied revision of each connected host, by node id."""
     cluster = next(iter(store.table(objects.Cluster)))
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
     way = way_of(cluster.encryption)

@@ -19,7 +19,7 @@ SETTLE_S = 15.0  # after an election, until hosts and planners have reported aga
 
 
 class FaultController:
-    """Lasts for one term of the leader."""
+    """Keeps the stored faults equal to the reported ones, for one term."""
 
     def __init__(self, writer: Writer, sessions: Sessions, boundaries: Collection[FaultBoundary]) -> None:
         self._writer = writer

@@ -1,4 +1,4 @@
-"""Raises the cluster's feature level when every host knows more: carries out daemon/leader/feature_level/plan.py."""
+"""Raises the cluster's feature level when every host supports a higher one, as plan.py decides."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def may_rise(store: Store) -> bool:
 
 
 async def raise_feature_level(member: Member, writer: Writer) -> None:
-    """One look."""
+    """Checks once whether the level can rise, and raises it if so."""
     if not may_rise(writer.store):
         return
     before = level_of(writer.store)

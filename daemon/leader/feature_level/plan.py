@@ -1,4 +1,4 @@
-"""When the cluster's feature level rises, and whom a level keeps out. Pure. The level itself: raft/features.py."""
+"""Decides when the cluster's feature level (raft/features.py) rises, and which hosts it excludes. Pure."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from raft.store import Store
 
 
 def known_level(description: objects.NodeDescription) -> int:
-    """The highest level that a host's build knows, as the host says."""
+    """Returns the highest level that a host reports its build to support."""
     return level(description.feature_level)
 
 
 def too_old(store: Store, name: str, stated_level: int, version: str) -> str:
-    """Why a host's build has no part in this cluster, in words; empty where it may have one."""
+    """Returns why a host's build is too old for this cluster, or an empty string if it is not."""
     known, needed = level(stated_level), level_of(store)
     if known >= needed:
         return ""
@@ -29,11 +29,11 @@ def too_old(store: Store, name: str, stated_level: int, version: str) -> str:
 
 
 def next_level(store: Store, voters: Iterable[str], known: int) -> int:
-    """The level that everybody whose word counts knows; never below the present one.
+    """Returns the highest level that all relevant hosts support, and never less than the current one.
 
-    `voters`: node ids of the committed membership; `known`: what this leader's own build knows. Every voter must
-    be up: one that is down may come back with whatever build. Other hosts count while they are up; one that
-    comes back too old is told so, and does without the cluster until it is upgraded.
+    `voters`: node ids of the committed membership; `known`: the level of this leader's build. Every voter must be
+    up, since one that is down may return with any build. Other hosts count while they are up; one that returns too
+    old is told so, and runs without the cluster until it is upgraded.
     """
     present = level_of(store)
     chosen = set(voters)
@@ -49,7 +49,7 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
 
 
 def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:
-    """The transaction that raises the cluster to the next level, and that level; no operations where it stays."""
+    """Raises the cluster to the next level if that is higher, and returns that level."""
     store = draft.store
     wanted = next_level(store, voters, known)
     if wanted > level_of(store):
@@ -57,6 +57,6 @@ def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:
             raised = draft.edit(cluster)
             raised.feature_level = wanted
         for node in store.table(objects.Node):
-            if node.meta.id in set(voters):  # whose word changes meanwhile makes this plan anew
+            if node.meta.id in set(voters):  # a concurrent change of a voter forces a new plan
                 draft.check(node)
     return wanted

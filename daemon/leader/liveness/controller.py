@@ -1,6 +1,7 @@
-"""The leader's loop that probes silent hosts, and stores which hosts are up.
+"""Probes silent hosts, and stores which hosts are up.
 
-A round judges the suspects: hosts that are overdue, not ready or changed. A few others in turn are the safety net.
+A round evaluates the suspects: hosts that are overdue, not ready or changed. As a safety net, it also evaluates a
+few others in rotation.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ from proto.rules.paths import AddressOf, as_given
 
 logger = logging.getLogger(__name__)
 
-IN_TURN_HOSTS = 16  # a round
+IN_TURN_HOSTS = 16  # per round
 PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
 
 class LivenessController:
-    """Of one time in office. Probes run in `nursery`; for the other arguments see `LivenessSignals`."""
+    """Tracks host liveness for one term. Probes run in `nursery`; for the other arguments see `LivenessSignals`."""
 
     def __init__(
         self,
@@ -69,7 +70,7 @@ class LivenessController:
         self._in_turn: list[str] = []
 
     def hold_left_s(self) -> float:
-        """For how long at most no task is replaced for silence; 0: there is no hold."""
+        """Returns the most seconds for which tasks of silent hosts will still not be replaced, or 0 without a hold."""
         return max(self._hold.until_s - self._clock(), 0) if self._hold is not None else 0
 
     async def work(self) -> float:

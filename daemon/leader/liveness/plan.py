@@ -1,25 +1,26 @@
-"""Which hosts are up: from when each was last heard of to what the store should say. Pure.
+"""Decides which hosts are up, from when each was last heard. Pure.
 
-Silence of fairwayd is not yet that of its host. A host whose kernel still answers has lost its daemon only, to a
-crash, an upgrade or a lack of CPU: its containers run and its balancers work, and what would be gained by replacing
-all of its tasks is lost twice when the daemon is back a moment later. So it counts as silent first, for a limit of
-its own: it keeps its tasks and gets no new ones. After that it is down, but its kernel is still asked for as long as
-lost tasks there are endpoints (daemon/leader/orchestration/services/lost_tasks.py).
+A silent fairwayd does not mean a dead host. A host whose kernel still answers has only lost its daemon, to a crash,
+an upgrade or a lack of CPU: its containers and balancers still work, and replacing all its tasks would do more harm
+than good if the daemon is back a moment later. So it is first marked silent, with a separate time limit: it keeps
+its tasks and gets no new ones. After that it is down, but its kernel is still probed for as long as lost tasks on it
+are endpoints (daemon/leader/orchestration/services/lost_tasks.py).
 
-Times named `_s` are seconds of this leader's waking time. A fresh leader has heard of nobody yet, so every host
-has the whole limit from the leader's start; only of the leader before it is it known when it was last heard
-(as a voter), so its kernel is asked sooner. No host is down for its silence alone: a probe must have failed, or its
-daemon must have had the whole `restart_s` to report to this leader.
+Times named `_s` are seconds for which this leader was running. A new leader has heard from nobody, so every host
+gets the full limit from the leader's start. Only the previous leader has a known last contact (as a voter), so its
+kernel is probed sooner. Silence alone never makes a host down: a probe must have failed, or its daemon must have had
+all of `restart_s` to report to this leader.
 
-After a power cut of all hosts they come back one by one. The first leader after that waits for those that were up
-before: for a bounded time their tasks are not placed elsewhere, or all would end up on the host that starts first.
-The end of the wait is stored with the node, so that a later leader keeps to it. A host that comes back after it gets
-its share of the tasks by rebalancing.
+After a power cut of all hosts, they return one by one. The first leader waits for those that were up before: for a
+bounded time their tasks are not placed elsewhere, or all would end up on the host that starts first. The deadline is
+stored with the node, so that a later leader honours it. A host that returns after it gets its share of the tasks by
+rebalancing.
 
 When over a third of a large cluster is silent, the fault is more likely the leader's or the network's, and the rest
-could hardly take all those tasks. During such a hold no task is replaced for silence. Hosts whose kernels do not
-answer are still down, so that they get no traffic, but their tasks wait for them as after a power cut. A leader
-that hears under a third is blind, and changes nothing: the first hosts to come back would find no endpoints.
+could hardly take all those tasks. This starts a hold, during which no task is replaced for silence. Hosts whose
+kernels do not answer are still marked down, so that they get no traffic, but their tasks wait for them as after a
+power cut. A leader that hears under a third is blind, and changes nothing: otherwise the first hosts to return would
+find no endpoints.
 """
 
 from __future__ import annotations
@@ -51,9 +52,8 @@ _STOPPED = {
 
 @dataclass(frozen=True)
 class Limits:
-    """Silence after which a host is down: `down_s` where nothing answers there, `restart_s` where its kernel does.
-    `return_s`: how long the tasks of hosts that were up wait for them, after a stop of the whole cluster; `hold_s`: the
-    longest hold."""
+    """Holds the timeouts. A host is down after `down_s` of silence, or after `restart_s` if its kernel answers.
+    `return_s`: how long tasks wait for their hosts after the whole cluster stopped; `hold_s`: the longest hold."""
 
     down_s: float
     restart_s: float
@@ -63,7 +63,8 @@ class Limits:
     zones_down_s: Mapping[str, float] = field(default_factory=dict)  # in place of `down_s`, and no shorter
 
     def in_cluster_of(self, host_count: int) -> Limits:
-        """Hosts of a large cluster take longer to come back, whatever their own heartbeat."""
+        """Returns the limits for this cluster size: hosts of a large one take longer to return, whatever their
+        heartbeat."""
         heartbeat_s = lengthened_heartbeat_ms(host_count) / 1000
         longer_s = max(SILENCE_HEARTBEATS_MAX * heartbeat_s - self.down_s, 0)
         return replace(self, restart_s=self.restart_s + longer_s, heartbeat_s=heartbeat_s)
@@ -71,7 +72,8 @@ class Limits:
 
 @dataclass(frozen=True)
 class Hold:
-    """It ends at `until_s` at the latest. `needed_s`, `blind_s`: when over one and two thirds were last silent."""
+    """Suspends task replacement until `until_s` at the latest. `needed_s` and `blind_s` are when over one third and
+    over two thirds of the hosts were last silent."""
 
     until_s: float
     needed_s: float
@@ -80,10 +82,13 @@ class Hold:
 
 @dataclass(frozen=True)
 class LivenessSignals:
-    """What there is of hosts, by node id: `last_heard_s` a report, `answered_s` an answer of the kernel. `started_s`:
-    when this leader took office; `kept_out`: why the host's session is refused, in words; `first`: nobody is known
-    to have led before this leader, so the whole cluster had stopped; `unanswered_s`: when a probe last failed;
-    `heartbeats_s`: what each host in session has said that it keeps to, 0 for the configured one."""
+    """Holds the signs of life of the hosts, by node id.
+
+    `last_heard_s`: the last report; `answered_s`, `unanswered_s`: the last successful and failed probe; `started_s`:
+    the start of this term; `kept_out`: why the host's session is refused; `first`: no earlier leader is known, so
+    the whole cluster had stopped; `heartbeats_s`: the interval that each connected host reports, 0 for the
+    configured one.
+    """
 
     last_heard_s: Mapping[str, float]
     started_s: float
@@ -94,32 +99,32 @@ class LivenessSignals:
     heartbeats_s: Mapping[str, float] = field(default_factory=dict)
 
     def down_s(self, node: objects.Node, limits: Limits) -> float:
-        """Silence after which this host is down."""
+        """Returns the seconds of silence after which this host is down."""
         heartbeat_s = self.heartbeats_s.get(node.meta.id, 0 if node.voter else limits.heartbeat_s)
         of_zone_s = limits.zones_down_s.get(node.meta.labels.get(ZONE_LABEL, ""), 0) if limits.zones_down_s else 0
         return max(limits.down_s, of_zone_s, SILENCE_HEARTBEATS_MAX * heartbeat_s)
 
     def is_overdue(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
-        """Silent for half of that."""
+        """Returns whether the host has been silent for over half of `down_s`."""
         return self.silent_s(node.meta.id, now_s) > self.down_s(node, limits) / 2
 
     def silent_s(self, node_id: str, now_s: float) -> float:
-        """For how long the host has not reported."""
+        """Returns the seconds since the host last reported."""
         return now_s - self.last_heard_s.get(node_id, self.started_s)
 
     def probe_failed(self, node_id: str) -> bool:
-        """Whether a probe has failed since the last sign of life."""
+        """Returns whether a probe has failed since the last sign of life."""
         never_s = float("-inf")
         alive_s = max(self.last_heard_s.get(node_id, never_s), self.answered_s.get(node_id, never_s))
         return self.unanswered_s.get(node_id, never_s) > alive_s
 
     def answers(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
-        """Whether its kernel has answered lately."""
+        """Returns whether the host's kernel has answered a probe recently."""
         return now_s - self.answered_s.get(node.meta.id, float("-inf")) <= self.down_s(node, limits)
 
     def in_session(self, node_id: str) -> bool:
-        """Heard in this leader's time in office. Before it: as a voter, which says that the host was up but not
-        that its tasks are known, so it can make the host down and never ready."""
+        """Returns whether the host was heard in this term. Earlier contact, as a voter, shows that it was up but
+        says nothing of its tasks, so it can lead to the state down but never to ready."""
         return self.last_heard_s.get(node_id, float("-inf")) >= self.started_s
 
 
@@ -132,8 +137,8 @@ def plan_liveness(
     hold_left_s: float = 0.0,
     blind: bool = False,
 ) -> None:
-    """Marks hosts ready, silent or down, and with a host that goes down its tasks lost, as far as one transaction
-    holds that. `nodes`: only these."""
+    """Marks hosts ready, silent or down, and the tasks of a host that goes down as lost, as far as fits into one
+    transaction. `nodes` limits it to those hosts."""
     missed = False
     for node in draft.store.table(objects.Node) if nodes is None else nodes:
         if draft.size_bytes >= HOSTS_BYTES_MAX:
@@ -172,8 +177,8 @@ def plan_liveness(
 def falling_silent(
     store: Store, signals: LivenessSignals, limits: Limits, now_s: float, nodes: Iterable[objects.Node] | None = None
 ) -> list[objects.Node]:
-    """Hosts that have been silent for half of what makes them down, and are not down or still have endpoints:
-    whose kernels are to be asked. `nodes`: only among these."""
+    """Returns the hosts to probe: those that are overdue, and are not down or still have endpoints. `nodes` limits
+    it to those hosts."""
     return [
         node
         for node in (store.table(objects.Node) if nodes is None else nodes)
@@ -182,7 +187,7 @@ def falling_silent(
 
 
 def is_at_rest(store: Store, node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float) -> bool:
-    """Whether the host is down, and stays as it is until it is heard or changed."""
+    """Returns whether the host is down and needs no evaluation until it is heard or changed."""
     if node.state != objects.NODE_STATE_DOWN or node.awaited_until_unix_ms or _reachable_tasks(store, node):
         return False
     return not signals.in_session(node.meta.id) or signals.silent_s(node.meta.id, now_s) > signals.down_s(node, limits)
@@ -191,8 +196,8 @@ def is_at_rest(store: Store, node: objects.Node, signals: LivenessSignals, limit
 def idle_wait_s(
     store: Store, signals: LivenessSignals, limits: Limits, now_s: float, watched: Iterable[str] | None = None
 ) -> float:
-    """For how long no host with the configured heartbeat can be `falling_silent`; 0 unless every host is ready and in
-    session. `watched`: ids of nodes, among them all that are not in session."""
+    """Returns how long no host with the configured heartbeat can become overdue; 0 unless every host is ready and in
+    session. `watched` holds node ids, and must include all that are not in session."""
     nodes, heard_s = store.table(objects.Node), signals.last_heard_s
     if nodes.where(is_not_ready) or not all(map(signals.in_session, nodes.by_id() if watched is None else watched)):
         return 0.0
@@ -204,7 +209,7 @@ def idle_wait_s(
 def unheard_and_expected(
     store: Store, suspects: Collection[objects.Node], signals: LivenessSignals, limits: Limits, now_s: float
 ) -> tuple[int, int]:
-    """How many hosts are overdue, and of how many that should be heard. `suspects` include all of the first."""
+    """Returns how many hosts are overdue, and how many are expected. `suspects` must include all overdue ones."""
     nodes = store.table(objects.Node)
     unheard = sum(
         (node.held and signals.silent_s(node.meta.id, now_s) >= now_s - signals.started_s)
@@ -215,8 +220,8 @@ def unheard_and_expected(
 
 
 def next_hold(hold: Hold | None, unheard: int, expected: int, limits: Limits, now_s: float) -> Hold | None:
-    """A hold outlasts its cause by the time that a daemon has to come back. One that has run out stays until then too,
-    so that it does not begin again."""
+    """Starts, extends or ends the hold. It outlasts its cause by `restart_s`; an expired one is kept that long too,
+    so that it does not start again."""
     if expected >= HOLD_HOSTS_MIN and 3 * unheard > expected:
         hold = hold or Hold(now_s + limits.hold_s, now_s, float("-inf"))
         return Hold(hold.until_s, now_s, now_s if 3 * unheard > 2 * expected else hold.blind_s)
@@ -236,14 +241,14 @@ def _is_given_up(node: objects.Node) -> bool:
 
 
 def host_is_up(node: objects.Node) -> bool:
-    """Whether its containers and its data plane count as working."""
+    """Returns whether the host's containers and data plane count as working."""
     return node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)
 
 
 def _evaluate(
     node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float, holding: bool
 ) -> tuple[objects.NodeState.ValueType, str]:
-    """The state that the host is in, and why."""
+    """Returns the host's state and the reason for it."""
     node_id = node.meta.id
     silent_s, down_s = signals.silent_s(node_id, now_s), signals.down_s(node, limits)
     if silent_s <= down_s:
@@ -257,7 +262,7 @@ def _evaluate(
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, said or f"not heard of for more than {down_s:g} s"
-    # Its probe is under way; or thousands would be marked, and every host be told of each.
+    # Its probe is in flight; or, in a hold, thousands would be marked and each change sent to every host.
     if not answered or (holding and down_s > limits.down_s):
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
@@ -269,7 +274,7 @@ def _evaluate(
 
 
 def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits, now_unix_ms: int) -> int:
-    """Until when its tasks wait for the host; 0: they do not, or not any more."""
+    """Returns until when tasks wait for the host after the whole cluster stopped, or 0 if they do not."""
     if signals.in_session(node.meta.id) or node.meta.id in signals.kept_out:
         return 0
     latest_unix_ms = now_unix_ms + int(limits.return_s * 1000)
@@ -280,7 +285,7 @@ def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits,
 
 
 def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int:
-    """The same of a host that is down, or goes down, during a hold. A later leader does not begin the wait again."""
+    """Returns until when tasks wait for a host that is down during a hold. A later leader does not restart the wait."""
     if not hold_left_s or _is_given_up(node):
         return 0
     until_unix_ms = node.awaited_until_unix_ms if node.held else now_unix_ms + int(hold_left_s * 1000)
@@ -288,8 +293,8 @@ def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int
 
 
 def _leave_tasks(draft: Draft, node: objects.Node, answers: bool) -> None:
-    """What becomes of the tasks of a host that is down: they are lost, or wait for it. Of very many the orchestrator
-    does the rest (task_steps.py)."""
+    """Marks the tasks of a down host as lost or waiting. The orchestrator handles any that do not fit
+    (task_steps.py)."""
     for task in draft.store.table(objects.Task).by("node", node.meta.id):
         if draft.size_bytes >= PLAN_BYTES_MAX:
             return
@@ -308,7 +313,7 @@ def _reachable_tasks(store: Store, node: objects.Node) -> list[objects.Task]:
 
 
 def _withdraw_absent_tasks(draft: Draft, node: objects.Node) -> None:
-    """The kernel of a host that is down has stopped answering too."""
+    """Marks a down host's tasks as unreachable, once its kernel has stopped answering too."""
     for task in _reachable_tasks(draft.store, node):
         if draft.size_bytes >= PLAN_BYTES_MAX:
             return

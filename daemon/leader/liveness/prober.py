@@ -1,8 +1,8 @@
-"""Asks the kernels of hosts that have fallen silent whether they live.
+"""Probes the kernels of silent hosts to find out whether they are alive.
 
-A TCP connection to fairwayd's port is answered by the kernel, whatever fairwayd does: accepted where it hangs or
-starts, refused (RFC 9293, 3.10.7.1) where it is not there. A host that has no power, or that a partition cuts off,
-answers neither way.
+The kernel answers a TCP connection to fairwayd's port whatever fairwayd does: it accepts if fairwayd hangs or is
+starting, and refuses (RFC 9293, 3.10.7.1) if it is not running. A host that has no power, or that a partition cuts
+off, does neither.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from proto.process.sockets import Sockets
 from proto.rules.paths import AddressOf, as_given
 
 ANSWER_TIMEOUT_S_MAX = 1.0
-PROBES_AT_ONCE_MAX = 512  # the others have their turn at the next look
+PROBES_AT_ONCE_MAX = 512  # the rest wait for the next round
 
 
 class HostProber:
-    """`answered_s`, `unanswered_s`: node id -> when its kernel last did so, by the clock. A host that is asked after
-    half of `down_s` has answered or failed to before `down_s` is over."""
+    """Records when each node's probe last succeeded (`answered_s`) and failed (`unanswered_s`). A probe that starts
+    after half of `down_s` ends before `down_s` is over."""
 
     def __init__(
         self, clock: Callable[[], float], down_s: float, sockets: Sockets, address_of: AddressOf = as_given
@@ -41,8 +41,8 @@ class HostProber:
         nodes: Iterable[objects.Node],
         longer_s: Callable[[objects.Node], float] = lambda _: 0.0,
     ) -> None:
-        """Begins to ask those that were not asked just now, the longest waiting first; returns at once. `longer_s`: by
-        how much a host is asked less often."""
+        """Starts probes of the hosts not probed just now, longest waiting first, and returns at once. `longer_s`
+        gives the extra time between a host's probes."""
         now_s = self._clock()
 
         def waited_s(node: objects.Node) -> float:

@@ -1,4 +1,4 @@
-"""What tasks' load is now, as their hosts report it."""
+"""Tracks the current load of tasks, as their hosts report it."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from collections.abc import Callable, Iterable
 from proto.host_pb2 import TaskLoad
 
 FRESH_S_MAX = 10.0  # older loads do not count
-KEPT_S_MAX = 60.0  # for those who take older ones
+KEPT_S_MAX = 60.0  # for callers that accept older loads
 LOADS_MAX = 100_000
 
 
 class Loads:
-    """The newest load of every task, as hosts report them; in memory only."""
+    """Holds the latest reported load of every task, in memory only."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._loads: dict[str, tuple[float, TaskLoad]] = {}
 
     def take(self, loads: Iterable[TaskLoad]) -> None:
-        """What is too much is left out."""
+        """Records loads, ignoring new tasks beyond LOADS_MAX."""
         now_s = self._clock()
         for load in loads:
             if load.task_id in self._loads or len(self._loads) < LOADS_MAX:
                 self._loads[load.task_id] = (now_s, load)
 
     def fresh(self, within_s: float = FRESH_S_MAX) -> dict[str, TaskLoad]:
-        """By task, those that are not older; forgets those that are older than KEPT_S_MAX."""
+        """Returns the loads no older than `within_s`, by task id, and forgets those older than KEPT_S_MAX."""
         now_s = self._clock()
         self._loads = {task_id: known for task_id, known in self._loads.items() if known[0] >= now_s - KEPT_S_MAX}
         return {task_id: load for task_id, (at_s, load) in self._loads.items() if at_s >= now_s - within_s}

@@ -1,7 +1,7 @@
-"""Weights of services that are balanced by load, from what hosts measure of their tasks. Pure.
+"""Computes the task weights of services that are balanced by load, from what hosts measure. Pure.
 
-A task's share goes down as its load goes up over the service's average. Weights have few steps and move only when the
-load asks for clearly another one, so that a steady load writes nothing.
+A task's share falls as its load rises above the service's average. Weights have few steps and change only when the
+load clearly calls for another, so that a steady load writes nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ STEPS = (1, 2, 3, 4, 6, 8, 11, 16, 23, 32)  # each about 1.4 times the one befor
 AVERAGE = 8
 HYSTERESIS = 1.3  # the wanted weight differs from the present one by more than this factor
 CHANGES_MAX = 500  # tasks in one transaction
-CONNECTIONS_BASE = 2.0  # below so many more or less, tasks count as equally loaded
+CONNECTIONS_BASE = 2.0  # tasks that differ by less count as equally loaded
 CPU_MILLIS_BASE = 50.0
 
 
@@ -27,7 +27,7 @@ def is_weighed(service: objects.Service) -> bool:
 
 
 def plan_weights(draft: Draft, loads: Mapping[str, TaskLoad], boundary: FaultBoundary = NO_BOUNDARY) -> None:
-    """`loads` by task, those that are fresh. No operations where nothing changes."""
+    """Updates the task weights that have changed. `loads` holds the fresh loads by task id."""
     for service in draft.store.table(objects.Service).where(is_weighed):
         for task, weight in boundary.run(service.meta.id, _new_weights, draft.store, service, loads) or ():
             if draft.change_count >= CHANGES_MAX:
@@ -47,7 +47,7 @@ def _new_weights(
 
 
 def weights(loads: Mapping[str, float | None], base: float) -> dict[str, float]:
-    """Wanted weights: the average load gets AVERAGE, twice as much about half of it; None (not known): average."""
+    """Returns the target weights: AVERAGE for an average or unknown (None) load, about half for twice the load."""
     known = [load for load in loads.values() if load is not None]
     average = sum(known) / len(known) if known else 0.0
     return {
@@ -57,7 +57,7 @@ def weights(loads: Mapping[str, float | None], base: float) -> dict[str, float]:
 
 
 def step(wanted: float, present: int) -> int:
-    """The step nearest to `wanted`, or `present` where that is near enough. A task without a weight gets one."""
+    """Returns the step nearest to `wanted`, or `present` if that is set and near enough."""
     if present and present / HYSTERESIS < wanted < present * HYSTERESIS:
         return present
     return min(STEPS, key=lambda each: max(each / wanted, wanted / each))

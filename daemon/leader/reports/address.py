@@ -1,6 +1,6 @@
-"""Whether the cluster believes the address that a host reports of itself: pure.
+"""Validates the address that a host reports for itself. Pure.
 
-All other hosts build their networks upon it, so one that cannot be used would cost them theirs.
+All other hosts build their networks on it, so an unusable address would break theirs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raft.store import Store
 
 
 def address_problem(store: Store, node: objects.Node, address: str) -> str:
-    """Why not, in words; empty where it does."""
+    """Returns why the address is rejected, or an empty string if it is accepted."""
     if address == node.address:
         return ""
     if problem := unicast_address_error(address):
@@ -40,7 +40,7 @@ def address_problem(store: Store, node: objects.Node, address: str) -> str:
 
 
 def version_of(address: str) -> int:
-    """4 or 6; 0 where it is no address."""
+    """Returns the IP version, 4 or 6, or 0 for an invalid address."""
     try:
         return parse_address(address).version
     except ValueError:

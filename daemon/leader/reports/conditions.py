@@ -1,4 +1,4 @@
-"""From what hosts report to the conditions in the store: only changes are written, and not too many. Pure."""
+"""Merges the conditions that a host reports with the stored ones, and limits their number. Pure."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ def merged(
     down: Collection[str],
     now_unix_ms: int,
 ) -> list[objects.NodeCondition]:
-    """The conditions of one host after its report, in a fixed order, each with the time since when it holds.
+    """Returns a host's conditions after its report, in a fixed order, each with the time when it began.
 
-    A path to a host that is down (`down`: node ids) is no news. Messages alone do not make a condition a new one.
+    Conditions of paths to hosts that are down (`down`: node ids) are dropped. A changed message does not make a
+    condition new.
     """
     since = {(each.kind, each.node_id): each.since_unix_ms for each in before}
     kept: dict[tuple[str, str], objects.NodeCondition] = {}

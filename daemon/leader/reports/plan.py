@@ -1,4 +1,4 @@
-"""What hosts report, as one transaction: task states, descriptions, addresses and images held. Pure."""
+"""Applies host reports in one transaction: task states, descriptions, addresses and held images. Pure."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ logger = logging.getLogger(__name__)
 
 KEYS_MAX, KEY_BYTES = 2, 32
 PROBLEM_CHARACTERS_MAX = 500
-Told = tuple[str, VolumeReport | VolumeFind]  # and by which node
+Told = tuple[str, VolumeReport | VolumeFind]  # with the id of the reporting node
 
 
 def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> bool:
-    """`reports`: (node id, report) in the order of their arrival. No operations where nothing changed. Also whether
-    all of them are in it; if not, the same reports are planned again after it."""
+    """Applies `reports`, which are (node id, report) in order of arrival. Returns whether all of them fit; if not,
+    the caller must plan the same reports again after the commit."""
     store = draft.store
     tasks = StatusMerge(draft)
     nodes: dict[str, objects.Node] = {}
@@ -74,7 +74,7 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
 
 
 def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
-    """An older build does not look for volumes. It is taken to have what the cluster says it has."""
+    """Yields search results for an older build that cannot search for volumes, assuming that the store is right."""
     for volume in store.table(objects.Volume) if report.address and report.feature_level < DATA_LEVEL else ():
         if volume.HasField("search"):
             find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
@@ -84,7 +84,7 @@ def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[V
 
 
 def _note_volumes(draft: Draft, reports: dict[str, list[Told]], changed: dict[str, objects.Volume]) -> bool:
-    """`changed`: volumes that differ from the store already. False where not all fit into the transaction."""
+    """Applies volume reports, and returns False if not all fit. `changed` holds volumes that were already edited."""
     for volume_id, told in reports.items():
         if (stored := draft.store.get(objects.Volume, volume_id)) is None:
             continue
@@ -104,7 +104,7 @@ def _note_volumes(draft: Draft, reports: dict[str, list[Told]], changed: dict[st
 
 
 def _edit(store: Store, changed: dict[str, objects.Node], node_id: str, change: Callable[[objects.Node], None]) -> None:
-    """Changes a copy of a node as the reports before left it; it counts only where it then differs."""
+    """Applies `change` to a copy of the node as earlier reports left it, and keeps the copy if it differs."""
     before = changed.get(node_id) or store.get(objects.Node, node_id)
     if before is None:
         return
@@ -120,7 +120,7 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
         node.description.CopyFrom(report.description)
     if (report.address or report.HasField("life")) and node.life != report.life:
         node.life.CopyFrom(report.life)
-    if report.address:  # the first of a session: the description may take a while, who runs what is known at once
+    if report.address:  # a session's first report: the description may come later, the version comes now
         problem = address_problem(store, node, report.address)
         if problem:
             logger.warning("%s reports an address that is not believed: %s", node.meta.name, problem)
@@ -163,7 +163,7 @@ def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: s
 
 
 def _with_holders(store: Store, held: dict[str, Iterable[str]]) -> Iterable[objects.Image]:
-    """The images whose holders differ from what these hosts say."""
+    """Returns updated copies of the images whose holders differ from what these hosts report."""
     table = store.table(objects.Image)
     changed: dict[str, objects.Image] = {}
     for node_id, digests in held.items():

@@ -1,4 +1,4 @@
-"""Drains a host that says it shuts down and waits for that, and takes the cordon away when it is back. Pure."""
+"""Drains a host that reports it is waiting to shut down, and removes the cordon when it is back. Pure."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What hosts report of their tasks, merged into the store's tasks. Pure.
+"""Merges the task statuses that hosts report into the stored tasks. Pure.
 
-A status only moves forward; what has ended stays as it ended. A host is believed only about tasks that are
-assigned to it; what it says of a resumable task is kept for the orchestrator.
-When it reports a task as gone, the task's address is free again.
+A status only moves forward, and a final status never changes. A host is trusted only about tasks assigned to it;
+what it reports of a resumable task is kept for the orchestrator. When it reports a task as gone, the task's address
+is freed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MESSAGE_CHARACTERS_MAX = 1_000
 
 
 class StatusMerge:
-    """Reports of any number of hosts, in the order of their arrival, as one transaction."""
+    """Merges the reports of any number of hosts into one draft, in order of arrival."""
 
     def __init__(self, draft: Draft) -> None:
         self.draft = draft
@@ -28,11 +28,11 @@ class StatusMerge:
 
     @property
     def full(self) -> bool:
-        """More does not fit into one transaction: what was not taken in must be added again after it."""
+        """Returns whether the transaction is full. Reports that were left out must be added again after the commit."""
         return self._bytes >= PLAN_BYTES_MAX
 
     def add(self, node_id: str, reports: Iterable[TaskReport]) -> None:
-        """Takes in one host's reports; unknown tasks and those of other hosts are ignored."""
+        """Merges one host's reports, ignoring unknown tasks and those of other hosts."""
         for report in reports:
             if self.full:
                 return
@@ -58,7 +58,7 @@ class StatusMerge:
 
 
 def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_unix_ms: int) -> None:
-    """Brings `known` up to what is reported, in place; unchanged where that says nothing new."""
+    """Updates `known` in place, unless the report holds nothing new."""
     if known.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:  # its host is back, and knows better
         known.fenced_volume_id, known.message = reported.fenced_volume_id, reported.message[:MESSAGE_CHARACTERS_MAX]
         known.finished_unix_ms = known.finished_unix_ms or now_unix_ms

@@ -1,4 +1,4 @@
-"""What a host reports of a volume, merged into the stored one. Pure."""
+"""Merges a host's report of a volume into the stored volume. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FIND_BYTES_MAX = 2 << 10
 
 
 def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms: int) -> bool:
-    """Changes `volume` in place; True where it is gone. Only the host with the present claim speaks for it."""
+    """Updates `volume` in place, and returns True if it is gone. Only the holder of the current claim is trusted."""
     copy, claim = copy_on(volume, node_id), volume.claim
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
@@ -65,7 +65,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
 
 
 def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
-    """Changes `volume` in place."""
+    """Records a host's search result in `volume`, in place."""
     current = volume.HasField("search") and volume.search.since_unix_ms == find.since_unix_ms
     if current and find.ByteSize() <= FIND_BYTES_MAX:
         noted = volume.search.finds[node_id]
@@ -74,10 +74,11 @@ def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
 
 
 def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
-    """The host of a copy speaks up if it has less than the cluster thinks, or if a lost copy is back.
+    """Takes a copy's age from its host if the copy is older than recorded, or if a lost copy is back.
 
-    What a new copy finds on its disk counts only if the volume's data are missing. The holder may not know of that
-    host yet, and would go on writing without its promise."""
+    Data that a new copy finds on its disk count only if the volume's data are missing. The holder may not know of
+    that host yet, and would keep writing without its promise.
+    """
     may_rise = not copy.taken_unix_ms and (copy.shrunk or volume.HasField("search"))
     for each in report.copies:
         if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or may_rise):
@@ -94,7 +95,7 @@ def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
 
 
 def _merge_snapshots(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
-    """Takes back those that were taken after the backup that the cluster was restored from."""
+    """Adopts the snapshots that were taken after the backup that the cluster was restored from."""
     for found in report.unknown_snapshots:
         known = any(each.id == found for each in volume.snapshots) or DELETE + found in report.done
         if not known and len(found) <= SNAPSHOT_ID_CHARACTERS_MAX and len(volume.snapshots) < 2 * SNAPSHOTS_MAX:

@@ -1,9 +1,9 @@
-"""Which hosts vote and which one leads: carries out daemon/leader/voters/plan.py, and tells who was left out.
+"""Applies the membership changes that plan.py decides on, and replicates the log to hosts without a vote.
 
-One membership change at a time, each committed before the next is thought about. A host of role voter
-without a vote gets the log until it has seen the newest membership: one that lost its vote while it was away
-learns so, and one that was dropped when the cluster was recovered follows the cluster as it is now. A voter that lost
-its disk has forgotten what it promised: its vote is taken before it gets one again.
+Each change is committed before the next is planned. A host of role voter that has no vote receives the log until it
+has seen the newest membership: so one that lost its vote while away learns of it, and one that was dropped in a
+recovery follows the current cluster. A voter that lost its disk has forgotten its promises, so its vote is removed
+before it gets one again.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TOLD_AT_ONCE_MAX = 8  # members without a vote that get the log at the same time
 
 
 class VoterController:
-    """Runs while this host leads."""
+    """Manages Raft membership while this host leads."""
 
     def __init__(self, member: Member, writer: Writer, now_unix_ms: Callable[[], int], replace_ms: int) -> None:
         self._member = member
@@ -42,7 +42,7 @@ class VoterController:
         self._told: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
 
     async def work(self) -> float | None:
-        """The next step, if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
+        """Takes the next step if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
         status = self._member.status()
         nodes = concerned(self._writer.store, status.voters)
         await self._tell(status)
@@ -61,7 +61,7 @@ class VoterController:
         return beat.until_idle_beat_s() if step is None and in_touch and ready and not self._telling else None
 
     async def _take_vote_of_lost_disk(self, node_id: str) -> None:
-        """Its new log is that of a newcomer; it gets a vote again as any host of its role does."""
+        """Removes the vote of a host that lost its log. It can get a vote again like any newcomer."""
         logger.warning("voters: %s has lost its state: its vote is taken until it has caught up", node_id)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             await self._member.remove_voter(node_id)
@@ -79,7 +79,7 @@ class VoterController:
                 await self._member.transfer_leadership(step.hand_over)
 
     async def _place(self, nodes: list[objects.Node], status: RaftStatus) -> None:
-        """A voter whose host has another address now gets it into the membership; no change where it has it."""
+        """Updates the membership for each voter whose address has changed."""
         for node in nodes:
             peer = peer_of(node)
             if node.meta.id in status.voters and node.address and self._placed.get(node.meta.id) != peer:
@@ -88,7 +88,7 @@ class VoterController:
                 self._placed[node.meta.id] = peer
 
     async def _tell(self, status: RaftStatus) -> None:
-        """The log for hosts of role voter that have no vote, a few at a time, until they have seen all of it."""
+        """Replicates the log to hosts of role voter that have no vote, a few at a time, until they have caught up."""
         lag = {peer.node_id: peer.lag_entries for peer in status.peers}
         wanted = {
             node_id: peer for node_id, peer in may_vote(self._writer.store).items() if node_id not in status.voters

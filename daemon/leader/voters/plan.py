@@ -1,18 +1,18 @@
-"""The next change of who votes and who leads. Pure.
+"""Plans the next change of who votes and who leads. Pure.
 
-An even number of voters survives no more losses than the odd number below it and is slower, so the wanted
-number is the largest of 1, 3 and 5 that the hosts of role voter allow. Rules, in their order:
+An even number of voters survives no more losses than the odd number below it and is slower, so the target is the
+largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
 
 - a host that was removed loses its vote;
 - a leader whose host is drained hands over, so that its restart costs no election;
 - growing from one to three passes through two, and only begins when both newcomers are up;
-- a voter that is gone for longer than the limit is replaced: the newcomer first, which shows by catching up
-  that it can, then the one that is gone loses its vote;
-- five voters of which two are gone become three, which can lose one again; three never become one by
-  themselves, for two copies of the state are better than one;
-- voters move where zones are uneven by two or more.
+- a voter that is down for longer than the limit is replaced: the newcomer is added first, and proves itself by
+  catching up, then the old voter is removed;
+- five voters of which two are gone become three, which can lose one again; three never become one automatically,
+  because two copies of the state are better than one;
+- voters move if zones are uneven by two or more.
 
-One step at a time, each committed before the next is thought about.
+Each step is committed before the next is planned.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ZONE_LABEL = "zone"
 
 @dataclass(frozen=True)
 class VoterStep:
-    """One change: a vote given, a vote taken, or the leadership handed over."""
+    """Describes one change: adding a voter, removing one, or transferring the leadership."""
 
     message: str
     add: objects.Node | None = None
@@ -41,7 +41,7 @@ class VoterStep:
 
 
 def wanted_count(candidates: int) -> int:
-    """How many of `candidates` hosts vote: 5, 3, 1 or none."""
+    """Returns how many of `candidates` hosts should vote: 5, 3, 1 or 0."""
     return next((count for count in COUNTS if candidates >= count), 0)
 
 
@@ -53,10 +53,10 @@ def plan_voters(
     replace_ms: int,
     level: int = 1,
 ) -> VoterStep | None:
-    """`voters`: node ids of the committed membership. `replace_ms`: how long a voter may be down. `level`: the
-    cluster's feature level; a host whose build knows less gets no vote.
+    """Returns the next step, or None if none is needed.
 
-    None where all is as it should be.
+    `voters`: node ids of the committed membership. `replace_ms`: how long a voter may be down. `level`: the
+    cluster's feature level; a host whose build supports less gets no vote.
     """
     known = {node.meta.id: node for node in nodes}
     current = sorted(voters)
@@ -71,7 +71,7 @@ def plan_voters(
 
 
 class _Plan:
-    """The candidates sorted by what they are."""
+    """Classifies the candidates, and proposes each kind of step."""
 
     def __init__(
         self, known: dict[str, objects.Node], current: list[str], leader_id: str, gone_before: int, level: int
@@ -114,7 +114,7 @@ class _Plan:
         return VoterStep(f"{newcomer.meta.name} gets a vote in place of {gone}, which is gone", add=newcomer)
 
     def spread(self) -> VoterStep | None:
-        """Only where it makes zones more even: the most crowded has two more than the newcomer's."""
+        """Adds a voter if the most crowded zone has at least two more voters than the newcomer's."""
         if not self._newcomers or len(self._current) < 3:
             return None
         newcomer = self._best_newcomer()
@@ -124,7 +124,7 @@ class _Plan:
         return VoterStep(f"{newcomer.meta.name} gets a vote, for zone {_zone(newcomer)} has too few", add=newcomer)
 
     def _best_newcomer(self) -> objects.Node:
-        """Not about to leave, from the zone with the fewest voters, the eldest."""
+        """Returns the best candidate: not draining, then from the zone with the fewest voters, then the oldest."""
         return min(
             self._newcomers,
             key=lambda node: (
@@ -161,12 +161,12 @@ def _is_gone(node: objects.Node, gone_before_unix_ms: int) -> bool:
 
 
 def _zone(node: objects.Node) -> str:
-    """A host without the label is a zone of its own."""
+    """Returns the host's zone. A host without the label is a zone of its own."""
     return node.meta.labels.get(ZONE_LABEL, "") or f"host {node.meta.id}"
 
 
 def concerned(store: Store, voters: Iterable[str]) -> list[objects.Node]:
-    """The nodes that vote, may vote, or are noted as voters."""
+    """Returns the nodes that vote, may vote, or are recorded as voters."""
     table = store.table(objects.Node)
     return [*table.where(_has_a_part), *(node for node in map(table.get, voters) if node and not _has_a_part(node))]
 
@@ -176,7 +176,7 @@ def _has_a_part(node: objects.Node) -> bool:
 
 
 def record_voters(draft: Draft, voters: Iterable[str]) -> None:
-    """Notes in every Node whether it votes; no operations where all is noted."""
+    """Sets `voter` on every node on which it differs from the membership."""
     chosen = set(voters)
     for node in concerned(draft.store, sorted(chosen)):
         if node.voter != (node.meta.id in chosen):

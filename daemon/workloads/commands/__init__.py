@@ -1,1 +1,1 @@
-"""Operators' commands as plans: each gives its answer and a transaction."""
+"""Implements operators' commands as plans: each edits a draft and returns its result."""

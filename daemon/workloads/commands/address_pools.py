@@ -1,7 +1,8 @@
-"""Growing the cluster's address pools. Pure.
+"""Grows the cluster's address pools. Pure.
 
 A pool grows to a network that contains it, so that no address in use changes and hosts still match it by one prefix.
-The host pool may come to enclose the VIP pool, as the default one does at its first step; no host gets a block there.
+The host pool may come to enclose the VIP pool, as the default one does at its first step; no host gets a block
+there.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/1
 
 
 def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
-    """The cluster with the new pools. Raises Refused where anything that the store knows of is in their way."""
+    """Returns the cluster with the new pools. Raises Refused if they conflict with anything in the store."""
     require_level(store, MONITORING_LEVEL, "larger address pools")
     cluster = deepcopy(next(iter(store.table(objects.Cluster))))
     settings = cluster.network
@@ -48,8 +49,7 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
 def plan_grow_pools(
     draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[Reached]]
 ) -> GrowPoolsReply:
-    """`reached`: by node id, the networks that each host has a route to, of those that have answered. Raises
-    Refused."""
+    """Grows the pools. `reached` holds the routed networks of each host that answered, by node id. Raises Refused."""
     before, after = next(iter(draft.store.table(objects.Cluster))), grown(draft.store, request)
     reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
     if after == before:
@@ -57,7 +57,7 @@ def plan_grow_pools(
     pools = [IPv4Network(each) for each in (after.network.host_pool, after.network.vip_pool)]
     added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
     unasked: list[str] = []
-    cut_off: dict[str, list[str]] = {}  # host names by network, in words
+    cut_off: dict[str, list[str]] = {}  # host names, by the network's description
     hidden: dict[str, list[str]] = {}
     for node in sorted(draft.store.table(objects.Node), key=lambda node: node.meta.name):
         if node.meta.id not in reached:
@@ -96,7 +96,7 @@ def _is_private(pool: IPv4Network) -> bool:
 
 
 def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4Network]) -> IPv4Network | None:
-    """The pool that contains this address or network, unless one did before."""
+    """Returns the pool that contains this address or network, unless an old pool already did."""
     network = ip_network(text, strict=False)
     if not isinstance(network, IPv4Network):
         return None
@@ -106,7 +106,7 @@ def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4
 
 
 def _in_use(store: Store, settings: objects.NetworkSettings) -> Iterator[tuple[str, str]]:
-    """Addresses and networks outside of the pools, and what each is."""
+    """Yields the addresses and networks in use outside the pools, each with a description."""
     for half in IPv4Network(INNER_POOL).subnets():
         yield str(half), "which is for WireGuard's devices"
     for cidr in settings.trusted_cidrs:

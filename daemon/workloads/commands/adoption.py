@@ -1,4 +1,4 @@
-"""A volume takes the data that lie unused on a host. Pure. What it had before stays on its host, unused in turn."""
+"""Makes a volume adopt unused data on a host. Its previous data stay on their host and become unused. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FIRST_BACKUP_MS = 300_000  # until its service runs again, which a dump needs
 
 
 def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
-    """`volume` is being edited. Returns it as it is afterwards, with the id of the folder. Raises Refused."""
+    """Adopts the data into `volume`, which is being edited, and returns it with the folder's id. Raises Refused."""
     data = _choose(draft, volume, node)
     _check(draft, volume, node, data)
     stop_users(draft, volume, f"volume {volume.meta.name} has adopted other data")
@@ -41,7 +41,7 @@ def _has_data(volume: Volume) -> bool:
 
 
 def _begin_series(draft: Draft, volume: Volume) -> None:
-    """Its backups say nothing of the adopted data."""
+    """Starts a new backup series, because the existing backups do not cover the adopted data."""
     status = BackupStatus(series=draft.new_id(), guarded=is_guarded(volume), adopted_unix_ms=draft.now_unix_ms)
     status.incomplete_ids.extend(volume.backup_status.incomplete_ids)
     status.due_unix_ms = draft.now_unix_ms + FIRST_BACKUP_MS if volume.backup.cron else 0

@@ -1,4 +1,4 @@
-"""`volume convert`: another driver, file system, pool or size for a volume that has data. Pure."""
+"""Implements `volume convert`, which changes the driver, file system, pool or size of a volume with data. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, s
 
 
 def convert(draft: Draft, named: Volume, asked: Storage) -> None:
-    """Also the volumes that slots have of it. Raises Refused."""
+    """Starts converting a volume and its per-slot volumes. Raises Refused."""
     if problems := standalone_problems(asked):
         raise Refused("; ".join(map(str, problems)))
     asked, nodes = settled(asked), {node.meta.id: node for node in draft.store.table(Node)}

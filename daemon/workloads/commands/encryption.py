@@ -1,4 +1,4 @@
-"""What an operator wants of encryption. Pure."""
+"""Stores an operator's encryption settings. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proto import objects_pb2 as objects
 
 
 def plan_update_encryption(draft: Draft, request: control.UpdateEncryptionRequest) -> None:
-    """Notes what is wanted; no operations where it is so already. Raises Refused."""
+    """Records the requested settings or key rotation. Raises Refused."""
     before = next(iter(draft.store.table(objects.Cluster)))
     after = draft.edit(before)
     settings = after.network
@@ -27,6 +27,6 @@ def plan_update_encryption(draft: Draft, request: control.UpdateEncryptionReques
                 "turn it on with `fairway net encryption set wireguard`",
                 Kind.NOT_POSSIBLE,
             )
-        # One that is on its way already is what was asked for.
+        # A rotation that is already in progress satisfies the request.
         if way_of(after.encryption).sending == goal_of(after, after.encryption.sending_since_unix_ms):
             after.encryption.rotation_asked = True

@@ -1,4 +1,4 @@
-"""What operators change of jobs: their settings, their schedules, and runs that are begun by hand. Pure."""
+"""Plans operators' changes to jobs: their settings, their schedules and manual runs. Pure."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ ONCE_CHARACTERS = 6
 
 
 def completion_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
-    """Reasons why a job runs anew, besides those of any service."""
+    """Returns the job-specific reasons for running again, in addition to those of any service."""
     if not is_job(after) or before.replicas == after.replicas:
         return []
     return [f"completions {before.replicas} -> {after.replicas}"]
 
 
 def settle_runs(before: objects.Service, after: objects.Service) -> None:
-    """A new schedule begins now; what is no job has no runs. Changes `after` in place."""
+    """Resets the times of a changed schedule, and clears the runs of a non-job. Changes `after` in place."""
     if not is_job(after.spec):
         after.ClearField("runs")
     if before.spec.schedule != after.spec.schedule or before.removing or not after.spec.HasField("schedule"):
@@ -36,7 +36,7 @@ def settle_runs(before: objects.Service, after: objects.Service) -> None:
 
 
 def failed_before(service: objects.Service, tasks: Iterable[objects.Task]) -> list[str]:
-    """Why a deploy that changes nothing of what runs once has it run again: others may wait for it."""
+    """Returns why an unchanged deploy reruns a failed job or one-shot service, which others may be waiting for."""
     if is_job(service.spec):
         runs = [run for run in service.runs if run.generation == service.generation]
         failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
@@ -47,7 +47,7 @@ def failed_before(service: objects.Service, tasks: Iterable[objects.Task]) -> li
 
 
 def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
-    """The job as it is with another run. Raises Refused."""
+    """Starts another run of a job, and returns the job. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if not is_job(service.spec):
         raise Refused(f"service {name} is not a job", Kind.NOT_POSSIBLE)
@@ -64,7 +64,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
 
 
 def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOnceRequest) -> objects.Service:
-    """A job of one task as that of a service, without what its clients see of it. Raises Refused."""
+    """Creates a one-off job with one task like the service's, but without its ports and routes. Raises Refused."""
     identifier = id_of(request.request_id) if request.request_id else draft.new_id()
     made = draft.store.get(objects.Service, identifier)
     if made is not None:  # the answer to the first try was lost
@@ -97,7 +97,7 @@ def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOn
 
 
 def once_of(service: objects.Service, identifier: str) -> objects.Service:
-    """A service for one task with the same image and permissions. It has no spec yet."""
+    """Returns a one-off service with the same image and permissions, and no spec yet."""
     once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
     short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
     once.meta.id, once.meta.name = identifier, f"{short}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
@@ -106,7 +106,7 @@ def once_of(service: objects.Service, identifier: str) -> objects.Service:
 
 
 def spec_once(spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    """What is left of a service for one task that is no part of it and is not tried again."""
+    """Derives the spec of a one-off task, which is not part of the service and is never retried."""
     once = objects.ServiceSpec(
         kind=objects.SERVICE_KIND_JOB,
         job=objects.Job(once=True),

@@ -25,7 +25,7 @@ _KEYS = {faults.PORTS: ("ports",), faults.FIXED: ("networks",), faults.POLICY: (
 
 
 def has_rules(spec: objects.ServiceSpec) -> bool:
-    """Whether the firewall gets more from the service than what the cluster itself assigns."""
+    """Returns whether the service adds firewall rules beyond those that the cluster itself assigns."""
     return spec.HasField("policy") or bool(spec.fixed_addresses) or any(each.published for each in spec.ports)
 
 
@@ -54,7 +54,7 @@ def check_network(app: control.AppSpec) -> None:
 
 
 def check_policies(policies: Mapping[int, objects.Policy]) -> None:
-    """The same for policies that are applied by themselves, by their index in the request."""
+    """Does what `check_network` does for standalone policies, which are keyed by their index in the request."""
     values, frontends = SafeValues(faults.PLANNER), []
     for index, stored in policies.items():
         name, tried = str(index), objects.Policy()

@@ -1,4 +1,4 @@
-"""Changing and removing a host on an operator's word. Pure: each gives its answer and a transaction."""
+"""Plans an operator's update or removal of a host. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ REASON_CHARACTERS_MAX = 300
 
 
 def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: str = "") -> objects.Node:
-    """The node as it will be: availability, labels and public address. Raises Refused."""
+    """Updates a node's availability, labels and public address, and returns the node. Raises Refused."""
     store = draft.store
     before = find_node(store, request.node)
     after = draft.edit(before)
@@ -62,7 +62,7 @@ def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: st
 
 
 def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
-    """For a node that leaves the cluster: the keys that it had are replaced."""
+    """Returns the cluster with its route keys rotated, if the departing node had them."""
     had_keys = node.voter or serves_ingress(node)
     return _with_new_route_keys(cluster) if had_keys and _issues_route_keys(store) else cluster
 
@@ -72,7 +72,7 @@ def _issues_route_keys(store: Store) -> bool:
 
 
 def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
-    """The leader then orders every certificate again (daemon/network/ingress/certificates/controller.py)."""
+    """Bumps the key epoch, so the leader reorders every certificate (network/ingress/certificates/controller.py)."""
     after = deepcopy(cluster)
     after.route_key_epoch += 1
     return after
@@ -103,9 +103,10 @@ def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, 
 
 
 def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
-    """What to tell, and the transaction: the node, its leases, and its tasks as lost for good.
+    """Deletes a node and its leases, marks its tasks as lost for good, and returns a message for the operator.
 
-    Raises Refused (NOT_POSSIBLE) where something would be lost, unless the request says force."""
+    Raises Refused (NOT_POSSIBLE) if something would be lost, unless the request sets `force`.
+    """
     store = draft.store
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
@@ -152,7 +153,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
 
 
 def _guarded(volume: objects.Volume) -> objects.Volume:
-    """Its tasks wait for an operator, also if it has no backups."""
+    """Returns a copy of the volume whose tasks wait for an operator, even if it has no backups."""
     after = deepcopy(volume)
     if has_held_data(volume):
         after.backup_status.guarded = True
@@ -160,7 +161,7 @@ def _guarded(volume: objects.Volume) -> objects.Volume:
 
 
 def _taken_over(group: Group, volume: objects.Volume) -> bool:
-    """Copies are of no use to tasks that are bound to their host."""
+    """Returns whether another host takes the volume over. Copies do not help tasks that are pinned to their host."""
     return outlives_host(volume) and not (volume.copies and group.why_pinned(by_itself=False))
 
 

@@ -1,4 +1,4 @@
-"""What an operator gives away by allowing mounts in or above the folders of Fairway and containerd. Pure."""
+"""Warns of what a mount permission exposes in or above the folders of Fairway and containerd. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _CONTAINERD_ROOT = Path("/var/lib/containerd")
 
 
 def mount_warnings(permission: Permission, config: Config) -> list[str]:
-    """`config`: the leader's. Other hosts may have the default folders instead."""
+    """Returns the warnings, for the folders in the leader's `config` and the defaults that other hosts may use."""
     if permission.kind != MOUNT or not permission.value.startswith("/"):
         return []
     path = permission.value

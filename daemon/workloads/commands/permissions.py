@@ -1,4 +1,4 @@
-"""`fairway allow`: what operators let tasks ask of hosts, given and taken back. Pure; raises Refused."""
+"""Implements `fairway allow`, which grants and revokes tasks' access to their hosts. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl
 
 
 def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: str = "") -> Permission:
-    """The permission as it is stored; one that is there already stays as it was. `tenant`: the one that the call
-    names. Raises Refused."""
+    """Grants a permission and returns it as stored; an existing one is left unchanged. `tenant` is the one that the
+    call names. Raises Refused."""
     wanted = _settled(draft.store, request.permission, request.node, tenant)
     knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
     wanted.delegated = knowingly and not wanted.limit and not request.admins_only
@@ -74,7 +74,7 @@ def delegation_warnings(permission: Permission) -> list[str]:
 
 
 def with_permissions(draft: Draft, permissions: list[Permission]) -> None:
-    """Replaces the cluster's. Raises Refused (EXHAUSTED)."""
+    """Replaces the cluster's permissions. Raises Refused (EXHAUSTED)."""
     if len(permissions) > PERMISSIONS_MAX:
         raise Refused(
             f"the cluster has {PERMISSIONS_MAX} permissions, the maximum: `fairway allow ls` lists them, "
@@ -89,7 +89,7 @@ def with_permissions(draft: Draft, permissions: list[Permission]) -> None:
 
 
 def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = "") -> control.DisallowReply:
-    """What is taken back. Tasks that run go on. Raises Refused (NOT_FOUND) where nothing is like it."""
+    """Revokes the matching permissions; running tasks continue. Raises Refused (NOT_FOUND) if none matches."""
     store = draft.store
     wanted = _settled(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
@@ -109,7 +109,7 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
 
 
 def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:
-    """The cluster without what was allowed on a host that is removed."""
+    """Returns the cluster without the permissions of a removed host."""
     after = deepcopy(cluster)
     del after.permissions[:]
     after.permissions.extend(each for each in cluster.permissions if each.node_id != node_id)
@@ -117,7 +117,7 @@ def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cl
 
 
 def permission_views(store: Store) -> list[PermissionView]:
-    """All there are, and after them what hosts allow by their own configuration."""
+    """Returns all stored permissions, followed by those from the hosts' own configuration."""
     names = _names(store)
     found = [
         PermissionView(permission=each, node=names.get(each.node_id, each.node_id))
@@ -139,7 +139,7 @@ def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
 
 
 def _settled(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
-    """As it may be stored."""
+    """Validates a requested permission and returns it in its stored form."""
     if asked.kind not in WORDS:
         raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
     found = Permission(kind=asked.kind, read_only=asked.read_only and asked.kind == MOUNT, limit=asked.limit)
@@ -194,12 +194,12 @@ def _value(asked: Permission) -> str:
 
 
 def _is_path(value: str) -> bool:
-    """Also nfs://192.0.2.1/export."""
+    """Returns whether the value is an absolute path or a remote one, such as nfs://192.0.2.1/export."""
     return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
 
 
 def _is_meant(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
-    """What `wanted` leaves open stands for all, but for isolated tenants."""
+    """Returns whether a permission matches `wanted`, whose empty fields match anything except isolated tenants."""
     return (
         (permission.kind, permission.value, permission.limit) == (wanted.kind, wanted.value, wanted.limit)
         and wanted.node_id in ("", permission.node_id)

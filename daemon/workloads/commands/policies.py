@@ -1,4 +1,4 @@
-"""Operators' changes of policies, as transactions. Pure."""
+"""Plans operators' changes to network policies. Pure."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Change = control.PolicyChange
 
 
 def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> control.ApplyPoliciesReply:
-    """Creates or replaces all of them. Raises Refused."""
+    """Creates or replaces all policies of the request. Raises Refused."""
     store = draft.store
     reply = control.ApplyPoliciesReply()
     if not request.policies:
@@ -80,7 +80,7 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
 
 
 def _check_count(store: Store, created: list[str]) -> None:
-    """`created`: the tenant of each new policy."""
+    """Raises Refused if there would be too many policies. `created` holds the tenant of each new one."""
     counts = Counter([*created, *(policy.meta.tenant for policy in whole(store).table(objects.Policy))])
     if counts.total() > POLICIES_MAX:
         raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
@@ -90,14 +90,14 @@ def _check_count(store: Store, created: list[str]) -> None:
 
 
 def plan_remove_policy(draft: Draft, text: str) -> objects.Policy:
-    """Raises Refused where there is no such policy."""
+    """Deletes a policy and returns it. Raises Refused if there is no such policy."""
     policy = find_policy(draft.store, text)
     draft.delete(policy)
     return policy
 
 
 def _complete(asked: objects.Policy) -> objects.Policy:
-    """Only what is the operator's to say."""
+    """Returns a copy with only the fields that an operator may set."""
     meta = objects.Meta(name=asked.meta.name, tenant=asked.meta.tenant or DEFAULT_TENANT, labels=asked.meta.labels)
     found = objects.Policy(meta=meta, selects=asked.selects, dry_run=asked.dry_run)
     for direction in (INGRESS, EGRESS):

@@ -1,4 +1,4 @@
-"""Operators' changes of tenants' quotas, what is used of them, and what a deploy says of them beforehand. Pure."""
+"""Sets and removes tenants' quotas, reports their usage, and warns of deploys that would exceed them. Pure."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
 
 
 def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.QuotaView:
-    """The quota as it will be, and what is used now. What is in use already stays, however low the quota is set.
-
+    """Sets a quota and returns it with the current usage. What is already in use stays, however low the quota is.
     Raises Refused (INVALID)."""
     problem = app_name_problem(request.tenant)
     if problem:
@@ -59,7 +58,7 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
 
 
 def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
-    """The quota as it was. Raises Refused (NOT_FOUND)."""
+    """Removes a quota and returns it. Raises Refused (NOT_FOUND)."""
     before = find_tenant(draft.store, name)
     if not before.HasField("quota"):
         raise Refused(f"tenant {name} has no quota", Kind.NOT_FOUND)
@@ -69,14 +68,14 @@ def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
 
 
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:
-    """Of one tenant, or of all by name. Raises Refused (NOT_FOUND)."""
+    """Returns the quota of one tenant, or of all tenants sorted by name. Raises Refused (NOT_FOUND)."""
     tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
     held = Holdings(store, name)
     return [_view(held, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
 
 
 def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
-    """Where the tenant's apps, with this one as it is deployed, ask for more than its quota allows."""
+    """Yields a warning for each limit that the tenant's apps would exceed after this deploy."""
     tenant = app.tenant or DEFAULT_TENANT
     quota = quota_of(store, tenant)
     if not quota.ListFields():
@@ -97,7 +96,7 @@ def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
 
 
 def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
-    """Of a service with all its tasks; of a job, those of one run at once."""
+    """Returns the resources of all of a service's tasks; for a job, of those that run in parallel."""
     count = len(slots_of(objects.Service(spec=spec), nodes))
     if is_job(spec) and spec.job.parallelism:
         count = min(count, spec.job.parallelism)

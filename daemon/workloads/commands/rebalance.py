@@ -1,4 +1,4 @@
-"""Operators' words about rebalancing: what would be moved, beginning it, ending it, and its settings. Pure."""
+"""Implements the rebalance command: previewing moves, starting, stopping and changing the settings. Pure."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ AFTER_MS_MAX = 86_400_000
 def plan_rebalance(
     draft: Draft, request: control.RebalanceRequest, out_of_time: OutOfTime = lambda: False, tenant: str = ""
 ) -> control.RebalanceReply:
-    """The moves as they would be made, as far as the time goes, and the transaction that begins. `tenant`: of the
-    target, where the call names one. Raises Refused."""
+    """Applies the request, and returns the moves that could be planned in the time allowed. `tenant` is the
+    target's, if the call names one. Raises Refused."""
     store = draft.store
     before = next(iter(store.table(objects.Cluster)), None)
     if before is None:

@@ -1,4 +1,4 @@
-"""An operator's restart: of a service by its rollout, as an update would go, or of one slot at once. Pure."""
+"""Restarts a service by a rollout, like an update, or a single slot at once. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RESTARTED = "restarted by an operator"
 
 
 def plan_restart(draft: Draft, target: str) -> control.RestartReply:
-    """What to tell, with the service as it will be, and the transaction. Raises Refused."""
+    """Restarts a service or task, and returns the service with a message for the operator. Raises Refused."""
     try:
         find_services(draft.store, target)
     except Refused:
@@ -31,7 +31,7 @@ def plan_restart(draft: Draft, target: str) -> control.RestartReply:
 
 
 def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    """The spec of a file, which knows of no restart, for a service that may have had one: nothing is replaced by it."""
+    """Copies the last restart's marker into a spec from a file, so that deploying it replaces no task."""
     if not before.restarted:
         return spec
     carried = deepcopy(spec)
@@ -40,7 +40,7 @@ def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> obje
 
 
 def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
-    """The names, those of services that others are restarted with before these; else sorted. There are no circles."""
+    """Returns the names sorted, but with each `restart` dependency before its dependants. There are no cycles."""
     found: dict[str, None] = {}
 
     def add(name: str) -> None:
@@ -55,7 +55,7 @@ def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
 
 
 def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
-    """Which of the services whose tasks are replaced has this one's replaced too; empty: none."""
+    """Returns the dependency in `replaced` that makes this service restart too, or an empty string."""
     return next((each.service for each in spec.depends_on if each.restart and each.service in replaced), "")
 
 
@@ -83,7 +83,7 @@ def _restart_service(draft: Draft, service: objects.Service) -> control.RestartR
 
 
 def _update_waits(store: Store, service: objects.Service) -> str | None:
-    """What a deployed version waits for before it may begin, in words. A restart must not let it past that."""
+    """Returns what a deployed version waits for before it may start. A restart must not bypass that wait."""
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.released or rollout.back_to:
         return None
@@ -106,8 +106,8 @@ def _restarted(
 
 
 def _restart_task(draft: Draft, target: str) -> control.RestartReply:
-    """The task is told to stop, and so its slot is without a task: the orchestrator makes another, whatever the restart
-    policy says of tasks that end by themselves."""
+    """Stops the task, which leaves its slot empty: the orchestrator then creates another, whatever the restart
+    policy is."""
     found = [task for task in find_tasks(draft.store, target) if wanted(task) and assigned(task)]
     if not found:
         raise Refused(f"no task {target!r} is wanted on a host; `fairway ps -a` says how it is", Kind.NOT_POSSIBLE)

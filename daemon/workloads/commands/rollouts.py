@@ -1,4 +1,4 @@
-"""Operators' words about a rollout: pause, resume, promote, abort, roll back. Pure."""
+"""Implements the rollout commands: pause, resume, promote, abort and roll back. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Request = control.SteerRolloutRequest
 def plan_steer(
     draft: Draft, service: objects.Service, request: control.SteerRolloutRequest
 ) -> tuple[objects.Service, str]:
-    """(service as it will be, what to tell) and the transaction. Raises Refused."""
+    """Applies a rollout command, and returns the updated service and a message for the operator. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"{name} is being removed; deploy its app again to have it back", Kind.NOT_POSSIBLE)
@@ -45,7 +45,7 @@ def plan_steer(
 
 
 def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
-    """The tenant may have been limited to some registries since. What runs now may stay."""
+    """Checks a revision's images against the tenant's current registry limits. Images that run now are exempt."""
     new = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
     for digest in sorted(new):
         if (image := image_of_digest(store, scopes_for(store, service), digest)) is not None:
@@ -59,7 +59,7 @@ def _under_way(service: objects.Service) -> bool:
 
 
 def _step(service: objects.Service, request: control.SteerRolloutRequest) -> str:
-    """Changes `service` in place; what to tell."""
+    """Pauses, resumes or promotes `service` in place, and returns a message for the operator."""
     rollout, name = service.rollout, f"{service.app}/{service.meta.name}"
     match request.action:
         case Request.PAUSE:

@@ -1,5 +1,5 @@
-"""Operators' changes of secrets and configs, and which versions a deployed app gets. Pure: what is secret comes here
-sealed already (daemon/node/identity/file_sealing.py)."""
+"""Plans changes to secrets and configs, and picks the versions that a deployed app gets. Pure: secrets arrive
+already sealed (daemon/node/identity/file_sealing.py)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FILES_MAX = 5_000  # versions of one tenant
 
 
 def check_file(kind: int, name: str, content: bytes) -> None:
-    """Raises Refused; never says what is in it."""
+    """Raises Refused for an invalid secret or config, without revealing its content."""
     word = format_file_kind(kind)
     if kind not in (objects.FILE_KIND_SECRET, objects.FILE_KIND_CONFIG):
         raise Refused("the request names neither a secret nor a config")
@@ -40,7 +40,7 @@ def check_file(kind: int, name: str, content: bytes) -> None:
 
 @dataclass
 class AppFiles:
-    """Settles which version each file of an app's services is, and makes the versions that are new."""
+    """Resolves the version of each secret and config of an app, and creates the new versions."""
 
     draft: Draft
     tenant: str
@@ -50,8 +50,8 @@ class AppFiles:
     _new_bytes: int = 0
 
     def settle(self, spec: objects.ServiceSpec) -> None:
-        """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for what is not in the cluster, CONFLICT
-        for a name that is somebody else's."""
+        """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for a file that is not in the cluster,
+        CONFLICT for a name that has another owner."""
         if all_files(spec):
             self.draft.needs(WORKLOADS_LEVEL)
         for mount in all_files(spec):
@@ -101,7 +101,7 @@ class AppFiles:
 def plan_create_file(
     draft: Draft, prepared: objects.TaskFile, request: control.CreateFileRequest
 ) -> control.CreateFileReply:
-    """A secret or config, or a new version of one, which the services that use it get by new tasks. Raises Refused."""
+    """Creates a secret or config, or a new version, which its services get through new tasks. Raises Refused."""
     reply = control.CreateFileReply()
     tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
     word = format_file_kind(kind)
@@ -138,7 +138,7 @@ def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile 
 
 
 def _move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
-    """Services that use a file go on to its new version; their names."""
+    """Switches the services that use a file to its new version, and returns the names of those with new tasks."""
     reason = f"{format_file_kind(file.kind)} {file.meta.name}: version {before} -> {file.version}"
     moved = []
     users = [
@@ -165,7 +165,7 @@ def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.F
 
 
 def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
-    """All versions of it. Raises Refused while a service or a task uses one."""
+    """Deletes all versions of a file. Raises Refused while a service or a task uses one."""
     versions = versions_of(nameable(draft.store), tenant, kind, name)
     word = format_file_kind(kind)
     if not versions:
@@ -188,7 +188,8 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
 
 
 def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[control.FileView]:
-    """All versions of one, newest first; without a name the newest of each, by tenant and name. Raises Refused."""
+    """Lists all versions of one file, newest first; or, without a name, the newest of each file, by tenant and name.
+    Raises Refused."""
     if name:
         found = versions_of(store, tenant, kind, name)[::-1]
         if not found:
@@ -207,7 +208,7 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
 
 
 def users_of(store: Store, file: objects.TaskFile) -> list[str]:
-    """APP/SERVICE of the services whose tasks get this version."""
+    """Returns APP/SERVICE for each service whose tasks get this version."""
     return sorted(
         f"{service.app}/{service.meta.name}"
         for service in store.table(objects.Service)
@@ -216,7 +217,7 @@ def users_of(store: Store, file: objects.TaskFile) -> list[str]:
 
 
 def shown(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
-    """As operators may see it: a config with its content where that is asked for, a secret never with its own."""
+    """Returns a copy for operators: a config with its content if requested, a secret never with its content."""
     copy = deepcopy(file)
     for name in ("sealed", "fingerprint") if content else ("sealed", "fingerprint", "content"):
         copy.ClearField(name)

@@ -1,4 +1,4 @@
-"""Scaling and removing what was deployed. Pure: each gives its answer and a transaction."""
+"""Plans scaling a service, and removing services and apps. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from spec.single_task import tasks_max
 
 
 def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects.Service:
-    """The service as it will be. Raises Refused."""
+    """Sets the number of replicas and returns the service. Raises Refused."""
     if service.removing:
         raise Refused(
             f"service {service.app}/{service.meta.name} is being removed; deploy its app again to have it back",
@@ -61,15 +61,15 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
 
 
 def plan_remove_service(draft: Draft, service: objects.Service) -> None:
-    """Nothing where it is being removed already."""
+    """Marks a service as being removed, unless it already is."""
     if not service.removing:
         draft.update(mark_removing(service))
 
 
 def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str]:
-    """Names of the services that are being removed. Volumes keep their data unless that is asked for; then
-    they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or NOT_POSSIBLE where
-    other apps use its networks or volumes."""
+    """Marks an app's services as being removed, and returns their names. Volumes are kept, unless the request says
+    otherwise: then they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or
+    NOT_POSSIBLE if other apps use its networks or volumes."""
     store = draft.store
     app = _app_or_its_volumes(store, request)
     key = (app.meta.tenant, app.meta.name)
@@ -90,7 +90,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str
 
 
 def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
-    """The volumes of an app outlive it, and can still be removed under its name."""
+    """Returns the app, or a stand-in if only its volumes remain, so that they can be removed under its name."""
     if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
         for volume in nameable(store).table(objects.Volume):
             if volume.app == request.app:
@@ -99,14 +99,14 @@ def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> obje
 
 
 def mark_removing(service: objects.Service) -> objects.Service:
-    """The service as it is while its tasks are being stopped."""
+    """Returns a copy of the service that is marked as being removed."""
     after = deepcopy(service)
     after.removing = True
     return after
 
 
 def check_removable(store: Store, app: objects.App, parts: Iterable[Part]) -> None:
-    """What other apps use stays, and so does its app. Raises Refused (NOT_POSSIBLE)."""
+    """Raises Refused (NOT_POSSIBLE) if another app uses one of these networks or volumes."""
     users: dict[str, str] | None = None
     for part in parts:
         if users is None:

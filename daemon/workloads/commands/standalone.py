@@ -1,4 +1,4 @@
-"""Volumes and networks that belong to no app: files name them as `external`, and they outlive every app. Pure."""
+"""Creates and removes volumes and networks that belong to no app, which files refer to as `external`. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NO_APP = ""
 
 
 def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
-    """Whether it was there before. Raises Refused: INVALID, CONFLICT where an app has one of that name."""
+    """Creates it, and returns whether it existed already. Raises Refused: INVALID, or CONFLICT over the name."""
     if problem := part_name_problem(asked.name):
         raise Refused(f"{_word(asked)} {problem}")
     if problems := standalone_problems(asked.storage):
@@ -75,7 +75,7 @@ def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
 
 
 def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
-    """Adds one without an app to the draft. Raises Refused."""
+    """Adds a volume without an app to the draft. Raises Refused."""
     if problem := part_name_problem(name):
         raise Refused(f"volume {problem}")
     if any(each.meta.tenant == tenant and called(each) == name for each in draft.volumes()):
@@ -86,7 +86,7 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
 
 
 def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
-    """A volume goes with its data. Raises Refused: NOT_FOUND, NOT_POSSIBLE while a service uses it."""
+    """Removes a network, or a volume with its data. Raises Refused: NOT_FOUND, or NOT_POSSIBLE while it is in use."""
     parts = _parts(nameable(draft.store), asked)
     part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
     if part is None:

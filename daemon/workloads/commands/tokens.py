@@ -1,4 +1,4 @@
-"""The terms of a new join token. Pure."""
+"""Validates the settings of a new join token. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ REMOVE_AFTER_MS_MIN = 10_000
 
 
 def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, now_unix_ms: int) -> objects.JoinToken:
-    """A token without id and secret, with defaults for what the request leaves open. Raises Refused."""
+    """Returns a token without id and secret, with defaults for what the request omits. Raises Refused."""
     if request.role not in (objects.NODE_ROLE_VOTER, objects.NODE_ROLE_WORKER):
         raise Refused("a token is for the role voter or worker")
     strict = cluster.strict or request.strict

@@ -1,4 +1,4 @@
-"""Which volume is to be filled, and on which host. Pure."""
+"""Chooses the volume and host that imported data go to. Pure."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ from spec.volumes.storage import Can, full_name
 
 
 def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT) -> objects.Volume:
-    """The volume as it will be, bound to its host; made where the app has none of this name yet.
+    """Returns the volume bound to its host, creating it if the app has none of this name.
 
-    Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
+    Raises Refused (NOT_POSSIBLE) while a task uses it, or if it is on a host other than the one named.
+    """
     store = draft.store
     before, volume = volume_to_fill(store, target, draft.now_unix_ms, draft.new_id, tenant)
     name = f"volume {target.app}/{target.volume}"
@@ -45,7 +46,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
 
 
 def plan_imported(draft: Draft, volume_id: str) -> None:
-    """A volume that has waited for a restore has its data now."""
+    """Records that a volume which waited for a restore now has its data."""
     volume = draft.store.get(objects.Volume, volume_id)
     if volume is not None and (volume.backup_status.awaited or volume.backup_status.loading):
         status = draft.edit(volume).backup_status
@@ -55,7 +56,7 @@ def plan_imported(draft: Draft, volume_id: str) -> None:
 def volume_to_fill(
     store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str
 ) -> tuple[objects.Volume | None, objects.Volume]:
-    """The stored volume, if there is one, and a copy of it or a new one. Raises Refused."""
+    """Returns the stored volume or None, and a copy of it or a new volume. Raises Refused."""
     app = next((app for app in store.table(objects.App) if app.meta.name == target.app), None)
     tenant = app.meta.tenant if app is not None else tenant
     before = store.table(objects.Volume).unique("name", (tenant, target.app, target.volume))
@@ -87,7 +88,7 @@ def volume_to_fill(
 
 
 def host_for(draft: Draft, volume: objects.Volume) -> str:
-    """Where the app's other volumes are, since one service may need all of them; else where the fewest are."""
+    """Picks a host: one with the app's other volumes, since a service may need them all; else the one with fewest."""
     store = draft.store
     ready = {
         node.meta.id: node

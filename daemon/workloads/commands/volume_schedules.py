@@ -32,7 +32,7 @@ def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
 
 
 def change_schedule(draft: Draft, named: Volume, asked: BackupPolicy | None, force: bool) -> None:
-    """`named`: as it is stored. What `asked` leaves out stays as it is; None ends the backups."""
+    """Changes the schedule of the stored volume `named`. Fields that `asked` omits stay; None stops backups."""
     app = (named.meta.tenant, named.app)
     if key := key_in_file(named, draft.store.table(Service).by("app", app)):
         raise Refused(
@@ -52,7 +52,8 @@ def change_schedule(draft: Draft, named: Volume, asked: BackupPolicy | None, for
 
 
 def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str:
-    """Of one stored volume. Returns which backups that removes, in words; empty where it can remove none."""
+    """Sets one volume's backup policy. Returns a message about the backups this removes, or "" if it can remove
+    none."""
     volume = draft.edit(before)
     volume.ClearField("backup")
     if policy is not None:

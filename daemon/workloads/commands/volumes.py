@@ -1,4 +1,4 @@
-"""What operators ask of a volume. Pure. Its host does the work, and the volume shows the result."""
+"""Plans operators' volume commands. Pure. The volume's host does the work, and the volume shows the result."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from spec.words import bytes_text, duration_text
 
 
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
-    """Also the id of the volume that will show the result. Raises Refused."""
+    """Applies a volume command, and returns the id of the volume that will show the result. Raises Refused."""
     store = draft.store
     stored = find_volume(store, request.volume, exact=request.remove)
     volume = draft.edit(stored)
@@ -91,7 +91,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
 
 
 def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:
-    """The volume's host, and what to ask it. Raises Refused."""
+    """Returns the volume's node id and the export request to send there. Raises Refused."""
     volume = find_volume(store, request.volume)
     require(Draft(store, 0, str), volume, Can.FILES, "be exported")
     check_found(volume)
@@ -187,7 +187,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
         waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
         if waits and volume.node_id == target.meta.id:
-            claims.grant(volume, target, volume.pool)  # its host reports anew, also if the problem stays the same
+            claims.grant(volume, target, volume.pool)  # its host reports again, even if the problem is unchanged
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
         return
@@ -266,7 +266,7 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
 
 
 def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
-    """Where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
+    """Yields lines that say where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
     volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
     names = {node_id: node.meta.name for node_id, node in nodes.items()}
     yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"

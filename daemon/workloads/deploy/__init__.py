@@ -1,1 +1,1 @@
-"""Operators' changes of apps, services and nodes, as plans."""
+"""Validates and plans the deploy of an app."""

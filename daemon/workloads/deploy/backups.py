@@ -1,4 +1,4 @@
-"""What a deploy does with `x-fairway.backup`. Pure; raises Refused."""
+"""Validates and applies `x-fairway.backup` in a deploy. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def _check_recipe(name: str, spec: ServiceSpec, volume: str) -> None:
 
 
 def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:
-    """Of a volume that exists, and of those that slots have of it."""
+    """Updates the backup policy of an existing volume and its per-slot volumes."""
     if (policy := policy_of(app.volumes[named.meta.name])) == policy_of(named):
         return
     if policy is None:

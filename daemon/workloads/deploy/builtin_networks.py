@@ -1,6 +1,6 @@
-"""Docker's own networks `host`, `none` and `bridge`, which stack files name as external ones. Pure.
+"""Resolves Docker's built-in networks `host`, `none` and `bridge`, which stack files name as external. Pure.
 
-A network of such a name that an operator has created comes first.
+A network of the same name that an operator has created takes precedence.
 """
 
 from __future__ import annotations
@@ -16,9 +16,8 @@ HOST, NONE, BRIDGE = "host", "none", "bridge"
 
 
 def settle_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
-    """The app with the `network_mode` that each of them stands for, and warnings; itself where it names none.
-
-    Raises Refused where a service has further networks beside `host` or `none`."""
+    """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
+    names none. Raises Refused if a service combines `host` or `none` with other networks."""
     named = {key: each.shared_name or key for key, each in app.networks.items() if each.external}
     named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
     if not named:

@@ -1,4 +1,4 @@
-"""What must hold of an app before it is deployed, wherever its spec comes from. Raises Refused."""
+"""Validates an app before it is deployed, wherever its spec comes from. Raises Refused."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PROBLEMS_SHOWN_MAX = 10
 
 
 def check_app(app: control.AppSpec) -> None:
-    """Everything that can be said without looking at the cluster, by the rules that `fairway` has too."""
+    """Runs the checks that need no cluster state, by the same rules as the `fairway` command."""
     problems = [str(problem) for problem in spec_app.check_app(app)]
     if len(problems) > PROBLEMS_SHOWN_MAX:
         problems[PROBLEMS_SHOWN_MAX:] = [f"and {len(problems) - PROBLEMS_SHOWN_MAX} more problems"]

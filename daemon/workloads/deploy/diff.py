@@ -1,4 +1,4 @@
-"""What differs between two versions of a service, in words for a person. Pure."""
+"""Describes the differences between two versions of a service. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from spec.service import SERVICE
 
 
 def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tuple[list[str], list[str]]:
-    """Reasons why tasks must be replaced, and reasons why the cluster treats the service differently without that."""
+    """Returns the changes that need new tasks, and those that apply without replacing tasks."""
     if before == after:
         return [], []
     by_restarts = SERVICE.all_changes(before, after)
@@ -21,6 +21,6 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
             continue
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))
         reasons += [f"{what[:-1]} {name} now belongs to another app" for name in moved]
-    if reasons or as_tasks_see(before) == as_tasks_see(after):  # a copy of each: it is asked last
+    if reasons or as_tasks_see(before) == as_tasks_see(after):  # checked last: it copies both specs
         return reasons, quiet
     return ["its settings changed"], quiet

@@ -1,4 +1,4 @@
-"""What to do in place of mounting Docker's socket, by what the image is known for. Pure."""
+"""Suggests alternatives to mounting Docker's socket, for well-known images. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _ADVICE: tuple[tuple[tuple[str, ...], str], ...] = (
 
 
 def socket_advice(image: str) -> str:
-    """What it is good for, and what to do in its place."""
+    """Returns what the socket would give this image, and what to do instead."""
     name = image.lower().partition("@")[0]
     for parts, advice in _ADVICE:
         if any(part in name for part in parts):

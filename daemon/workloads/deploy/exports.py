@@ -1,4 +1,4 @@
-"""What must hold of the cluster before an app exports services. Pure."""
+"""Checks that the cluster lets an app export services. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raft.view import whole
 
 
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Raises Refused."""
+    """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
     ask, askers = Ask(EXPORT), (Asker.deploying(store, tenant, app.name, name) for name in names)
     if lacking := [each for each in askers if not may_export(store, each)]:

@@ -1,4 +1,4 @@
-"""`external: true` and `name` of an app's networks and volumes: whose they are, and who may call them so. Pure."""
+"""Resolves `external: true` and `name` of an app's networks and volumes, and checks for name clashes. Pure."""
 
 from __future__ import annotations
 
@@ -25,10 +25,11 @@ def names_external(app: control.AppSpec) -> bool:
 
 
 def settle_external(store: Store, tenant: str, app: control.AppSpec) -> None:
-    """Notes in the services' specs, in place, which networks and volumes of other apps are meant.
+    """Writes the ids of external networks and volumes into the services' specs, in place.
 
-    Raises Refused: NOT_FOUND where no app has one of that name, CONFLICT where two have, NOT_POSSIBLE while a volume is
-    being removed, INVALID for what cannot be shared."""
+    Raises Refused: NOT_FOUND if no app has one of that name, CONFLICT if two do, NOT_POSSIBLE while a volume is
+    being removed, INVALID if it cannot be shared.
+    """
     services = app.services.values()
     networks, volumes = store.table(objects.Network), store.table(objects.Volume)
     asked_networks = {
@@ -70,7 +71,7 @@ def _settle_service(
 
 
 def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
-    """Raises Refused with all that no app has, and the commands that create it."""
+    """Raises Refused, listing the missing networks and volumes and the commands that create them."""
     problems, commands = [], []
     for what, kind, asked in kinds:
         present, known = (_called(each.table(kind), tenant) for each in (store, nameable(store)))
@@ -98,7 +99,7 @@ def _called(parts: Iterable[Any], tenant: str) -> list[str]:
 
 
 def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
-    """The one that is there; refused where several are."""
+    """Returns the network or volume of this name. Raises Refused if there are several."""
     meant = [part for part in parts if part.meta.tenant == tenant and called(part) == wanted]
     if len(meant) > 1:
         owners = names_text(sorted(part.app for part in meant), "apps")
@@ -110,7 +111,7 @@ def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: 
 
 
 def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, wanted: str) -> None:
-    """Two parts of one kind cannot be called the same. Raises Refused (CONFLICT)."""
+    """Raises Refused (CONFLICT) if another network or volume of the tenant already has this name."""
     if not wanted:
         return
     for part in parts:

@@ -1,4 +1,4 @@
-"""Addresses that an app asks for, beside those that the cluster has. Pure."""
+"""Checks an app's floating and fixed addresses against the cluster's own. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from spec.app import DEFAULT_TENANT
 
 
 def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Floating addresses are from outside of the cluster's own, of one tenant, and allowed. Raises Refused."""
+    """Raises Refused unless the floating addresses are not the cluster's, belong to one tenant, and are allowed."""
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
@@ -36,7 +36,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """A service keeps the addresses that it has: neither an upgrade nor a new limit may block its next deploy."""
+    """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
     problems, commands = [], []
     of_app = Asker.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
@@ -55,7 +55,7 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 
 def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
-    """Of a deploy that is not refused."""
+    """Yields a warning for each floating address that is accepted without a permission."""
     asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
     for ask in _not_allowed(store, asker, app.services[name]):
         yield (
@@ -65,7 +65,7 @@ def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
 
 
 def _not_allowed(store: Store, asker: Asker, spec: objects.ServiceSpec) -> list[Ask]:
-    """An isolated tenant's grant is its permission."""
+    """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
     asked = [Ask(ADDRESS, address) for address in spec.floating_addresses]
     if not asked or isolated_tenant(store, asker.tenant) is not None:
         return []

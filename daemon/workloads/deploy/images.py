@@ -1,4 +1,4 @@
-"""What a plan and a deploy say of the images of an app. Pure."""
+"""Checks an app's images, and reports which ones are missing or will be pulled. Pure."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from spec.registries import LOCAL_REGISTRY
 def note_images(
     store: Store, app: control.AppSpec, to_build: Collection[str] | None, reply: control.PlanAppReply
 ) -> None:
-    """A plan lists what the deploy will build (`to_build`) and pull, and warns only of what nothing will bring.
-    A deploy (`to_build` is None) comes after that, and warns of all that is still missing."""
+    """Adds image information to `reply`. A preview lists what the deploy will build (`to_build`) and pull, and warns
+    only of images that neither provides. The deploy itself (`to_build` is None) warns of all that are still missing."""
     to_pull: set[str] = set()
     scopes = app_scopes(store, app.tenant or DEFAULT_TENANT, app.name)
     find = cache(partial(find_image, store, scopes))
@@ -57,7 +57,7 @@ def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] 
 
 
 def _images(app: control.AppSpec) -> Iterator[tuple[str, str, str, int]]:
-    """Service, image, the image in words, and the pull policy."""
+    """Yields the service name, image, description for messages, and pull policy of each image."""
     for name in sorted(app.services):
         container = app.services[name].container
         yield name, container.image, f"image {container.image}", container.pull_policy

@@ -1,7 +1,8 @@
-"""What a service gets of its host without naming it: by joining another service, by high limits, or by a log receiver
-at a host's address. Pure.
+"""Finds the host access that a service gets implicitly: by joining another service, by high limits, or by a log
+receiver at a host's address. Pure.
 
-Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
+Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the
+permission.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Lacking:
 
 
 def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
-    """What is not allowed on every host that may run the service."""
+    """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
     asked = implied_asks(store, tenant, app.services[name], app.services)
     if not asked:
@@ -76,14 +77,14 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
-    """Of a deploy that is not refused."""
+    """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
     for each in implied_lacking(store, app, name):
         asker = Asker.deploying(store, app.tenant, app.name, name)
         yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
-    """A container for debugging joins the task's namespaces and can trace its processes. Raises Refused (DENIED)."""
+    """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
     asker, container = Asker.of(task), spec_of(task).container
     deployed = deployed_specs(store, asker)
     asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
@@ -102,7 +103,7 @@ def deployed_specs(store: Store, asker: Asker) -> Specs:
 
 
 def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
-    """Each once, and without those that it names. `tenant`: None where it is not isolated."""
+    """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""
     container = spec.container
     found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
@@ -117,7 +118,8 @@ def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.Serv
 
 
 def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
-    """Sharing processes gives everything: /proc/PID/root leads to the owner's mounts, and ptrace(2) to the rest."""
+    """Yields the access gained by joining other services. Sharing processes gives everything: /proc/PID/root leads
+    to the owner's mounts, and ptrace(2) to the rest."""
     for owner, kind in (
         (container.sharing.processes, None),
         (container.sharing.ipc, HOST_IPC),
@@ -129,12 +131,12 @@ def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
 
 
 def _reachable(container: objects.ContainerSpec) -> list[Ask]:
-    """From within the container; its logs are sent by the daemon."""
+    """Returns the access usable from inside the container. That excludes the log receiver, which the daemon dials."""
     return [ask for ask in asks(container) if ask.kind != LOG_RECEIVER]
 
 
 def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[Ask]:
-    """An isolated tenant has ceilings of its own."""
+    """Yields the capabilities that high resource limits amount to. An isolated tenant has its own ceilings."""
     ceilings = {} if tenant is None else ceilings_of(tenant)
 
     def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[Ask]:

@@ -1,8 +1,8 @@
-"""Whether the files of a deploy belong to the project that the app was deployed from before. Pure.
+"""Decides whether a deploy comes from the same project as the app's previous deploy. Pure.
 
-People deploy the same project from a laptop, from CI and from a colleague's clone: these share a remote of the Git
-repository. Two projects meet by accident where both have no name of their own and lie in folders that are called the
-same: these differ in the repository, or in the folder of one machine.
+People deploy the same project from a laptop, from CI and from a colleague's clone: these share a Git remote. Two
+projects collide by accident if neither sets a name and their folders have the same name: these differ in the
+repository, or in the folder on one machine.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ def same_project(
     running: Mapping[str, objects.ServiceSpec],
     asked: Mapping[str, objects.ServiceSpec],
 ) -> bool:
-    """True also where nobody can tell. `running`: the services of the app as it is, by name; `asked`: those of the
-    deploy."""
+    """Returns whether both origins are one project, and True if that is unknown. `running` and `asked` hold the
+    app's current and requested services, by name."""
     if not known.folders or not given.folders:
         return True
     if _common(known.folders, given.folders):
@@ -35,7 +35,7 @@ def same_project(
 
 
 def remembered(known: objects.Origin, given: objects.Origin) -> objects.Origin:
-    """What an app remembers after another deploy of the same project: the newest first."""
+    """Merges the origins after another deploy of the same project, newest first."""
     return objects.Origin(
         named=given.named,
         repositories=_newest(given.repositories, known.repositories),
@@ -53,7 +53,7 @@ def _common(one: Iterable[str], other: Iterable[str]) -> bool:
 
 
 def _mostly_the_same(one: Mapping[str, objects.ServiceSpec], other: Mapping[str, objects.ServiceSpec]) -> bool:
-    """More than half of all services are in both, with the same image but for its tag."""
+    """Returns whether over half of all services are in both, with the same image apart from its tag."""
     images = {name: _repository(spec.container.image) for name, spec in one.items()}
     common = sum(images.get(name) == _repository(spec.container.image) for name, spec in other.items())
     return 2 * common > len(one.keys() | other.keys())

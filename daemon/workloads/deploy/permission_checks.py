@@ -1,5 +1,4 @@
-"""A deploy that asks hosts for what no operator allows is refused before anything changes, with what would allow it.
-Pure."""
+"""Refuses a deploy that needs host access which no operator has allowed, and says how to allow it. Pure."""
 
 from __future__ import annotations
 
@@ -74,8 +73,8 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
 
 
 def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
-    """Where the cluster confines no task by default, "unconfined" says nothing: without it a file that was deployed
-    before changes no service."""
+    """Drops the profile "unconfined" if the cluster confines no task by default. It has no effect there, and would
+    make an unchanged file look like a change of its services."""
     unconfined = [name for name, spec in app.services.items() if spec.container.apparmor_profile == UNCONFINED]
     if not unconfined or any(confines(cluster) for cluster in store.table(objects.Cluster)):
         return app
@@ -91,7 +90,7 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
 def _best(
     nodes: Sequence[objects.Node], spec: objects.ServiceSpec, asker: Asker, permissions: Sequence[objects.Permission]
 ) -> tuple[str, list[Ask]]:
-    """The host that lacks least of what the service asks for, by name, and what that is."""
+    """Returns the name of the host that lacks the fewest of the service's permissions, and those it lacks."""
     asked = asks(spec.container)
     if not asked or not nodes:
         return "", []
@@ -108,7 +107,7 @@ def _best(
 
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
-    """What reaches into the host, and is granted only because no operator has decided about it."""
+    """Yields a warning for each kind of host access that is granted only because no operator has limited it."""
     asked = [ask for ask in asks(app.services[name].container) if ask.kind in LIMITED]
     if not asked or (asker := Asker.deploying(store, app.tenant, app.name, name)).is_strict:
         return
@@ -119,7 +118,7 @@ def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterato
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:
-    """What is not quite as the file says."""
+    """Yields warnings about mounts that will not behave exactly as the file says."""
     for mount in spec.container.mounts:
         if mount.kind == objects.Mount.KIND_REMOTE:
             yield from remote_warnings(mount)

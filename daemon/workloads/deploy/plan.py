@@ -1,8 +1,8 @@
-"""A deploy: from the app as it is asked for and the store to what changes, in words and as a transaction. Pure.
+"""Plans a deploy: compares the requested app with the store, drafts the changes and describes them. Pure.
 
-Services that do not differ are left untouched. A change that needs new tasks counts the service's generation
-up; the number of replicas, labels, balancing and floating addresses do not. Services that are no longer in the file
-are marked as being removed; the orchestrator stops their tasks and deletes them. Volumes outlive what used them.
+Unchanged services are left untouched. A change that needs new tasks increments the service's generation; changes of
+replicas, labels, balancing and floating addresses do not. Services that are no longer in the file are marked as
+being removed; the orchestrator stops their tasks and deletes them. Volumes outlive their services.
 """
 
 from __future__ import annotations
@@ -80,12 +80,14 @@ def plan_deploy(
     checked: bool = False,
     images_to_build: Collection[str] | None = None,
 ) -> tuple[control.PlanAppReply, objects.App]:
-    """What the deploy changes, its transaction and the app as it will be. `files`: the secrets and configs that the
-    app defines, as they may be stored. `origin`: where the app's own files come from, where that is known.
-    `checked`: it has passed `check_app`. `images_to_build`: given for a plan; see `note_images`.
+    """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
 
-    Raises Refused: INVALID for what the spec says, CONFLICT for a port that another app publishes, EXHAUSTED
-    where an address pool or the tenant's quota is, NOT_POSSIBLE while the app's volumes are being removed."""
+    `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
+    known. `checked`: the app has passed `check_app`. `images_to_build`: given for a preview; see `note_images`.
+
+    Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
+    pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
+    """
     store = draft.store
     asked, of_networks = settle_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
     written, app = app, settle_port_choices(store, asked, app.tenant or DEFAULT_TENANT)
@@ -144,7 +146,7 @@ class _Deploy:
         self.store = self.draft.store
         self.tenant = self.app.tenant or DEFAULT_TENANT
         self.key = (self.tenant, self.app.name)
-        self._replaced: set[str] = set()  # names of services whose tasks are
+        self._replaced: set[str] = set()  # names of services whose tasks are replaced
         self.leases = self.draft.leases
         self.ports = PortLeases(self.store, self.leases)
         self.nodes = self.store.table(objects.Node).by_id()
@@ -153,8 +155,7 @@ class _Deploy:
         self._settle_files()
 
     def _settle_references(self) -> None:
-        """The specs name networks and volumes of other apps, and images of init tasks; from here on their ids and
-        digests too, in a copy of the app."""
+        """Resolves external links, networks and volumes, shared networks and init images, in a copy of the app."""
         if any(link.external for spec in self.app.services.values() for link in spec.links):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
@@ -175,7 +176,7 @@ class _Deploy:
             settle_init_images(self.store, app_scopes(self.store, *self.key), self.app.services[name].container, known)
 
     def _settle_files(self) -> None:
-        """The specs name secrets and configs; from here on their versions too, in a copy of the app."""
+        """Resolves the versions of secrets and configs, in a copy of the app."""
         if any(all_files(spec) for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
@@ -212,15 +213,15 @@ class _Deploy:
         self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
 
     def say_whose(self) -> None:
-        """Another project may add to the app, but what it changes or removes is not its own."""
+        """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
         harmless = (Change.UNCHANGED, Change.CREATE)
         self.reply.other_project = self.other_project and any(
             each.action not in harmless for each in self.reply.changes
         )
 
     def networks(self) -> None:
-        """Creates what a service uses. What none uses any more is said here and deleted by the orchestrator
-        when the last task on it is gone."""
+        """Creates or updates the networks in use. Unused ones are only reported: the orchestrator deletes each when
+        its last task is gone."""
         used = {
             name for spec in self.app.services.values() for name in spec.networks if name not in spec.external_networks
         }
@@ -291,7 +292,7 @@ class _Deploy:
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 
     def _change_storage(self, draft: Draft, named: objects.Volume) -> None:
-        """Of a volume, and of those that slots have of it."""
+        """Applies the file's storage settings to a volume and its per-slot volumes."""
         name = named.meta.name
         for before in volume_and_slots(named, self.store.table(objects.Volume).by("app", self.key)):
             if before.meta.name == name or before.meta.name not in self.app.volumes:
@@ -303,7 +304,7 @@ class _Deploy:
         self.draft.needs(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
-        removed = [service for service in removed if not service.spec.job.once]  # which is not of the file
+        removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
         leaving = {service.meta.id for service in removed}
         for name in dependencies_first(self.app.services):
             before = known.get(name)
@@ -388,16 +389,16 @@ class _Deploy:
             self.draft.update(after)
 
     def _count(self, spec: objects.ServiceSpec) -> int:
-        """How many tasks the service has, with the hosts as they are."""
+        """Returns how many tasks the service has with the current hosts."""
         if not follows_hosts(spec):
-            return spec.replicas  # as of most, without a copy of it
+            return spec.replicas  # the common case, which avoids copying the spec
         return len(slots_of(objects.Service(spec=spec), self.nodes))
 
     def _labels(self, name: str) -> Mapping[str, str]:
         return self.app.service_labels[name].values if name in self.app.service_labels else {}
 
     def _digest(self, spec: objects.ServiceSpec, before: objects.Service | None) -> str:
-        """The content that the image's name stands for now; what it stood for before where it is not known."""
+        """Returns the digest that the image's name resolves to now, or the previous one if it is unknown."""
         image = self._find_image(spec.container.image)
         if image is not None:
             return image.manifest_digest

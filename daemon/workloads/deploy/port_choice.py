@@ -1,4 +1,4 @@
-"""Ports of which any of a range will do: "8000-8009:80". A service keeps the one that it has. Pure."""
+"""Picks a published port from a range such as "8000-8009:80". A service keeps the port that it has. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from raft.store import Store
 
 
 def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
-    """The app with a port in place of each range; itself where it has none. Raises Refused (EXHAUSTED)."""
+    """Returns the app with a port in place of each range, or the same app if it has none. Raises Refused
+    (EXHAUSTED)."""
     if not any(port.published_last for spec in app.services.values() for port in spec.ports):
         return app
     settled = control.AppSpec()
@@ -52,7 +53,7 @@ def _of_tenant(store: Store, name: str) -> str:
 
 
 def chosen_ports(asked: control.AppSpec, settled: control.AppSpec) -> Iterator[str]:
-    """What to tell of it."""
+    """Yields a message for each port that was picked from a range."""
     for name in sorted(asked.services):
         for before, port in zip(asked.services[name].ports, settled.services[name].ports, strict=True):
             if before.published_last:
@@ -67,7 +68,7 @@ def _settle(
     nodes: list[objects.Node],
     again: bool,
 ) -> None:
-    """`again`: `numbers` are ports that it has already."""
+    """Gives `port` the first free one of `numbers`. `again` means that the service already has those."""
     for number in numbers:
         wanted = (port.protocol, number, port.host_ip)
         if any(clash(wanted, other) for other in taken.get(wanted[:2], ())):
@@ -85,13 +86,13 @@ def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[ran
 
 
 def _said(app: control.AppSpec) -> Iterator[HostPort]:
-    """Ports of which no other will do."""
+    """Yields the app's fixed published ports."""
     for spec in app.services.values():
         yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)
 
 
 def _taken(store: Store, own: set[str]) -> Iterator[HostPort]:
-    """By services of other apps."""
+    """Yields the ports that services of other apps hold."""
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
         if lease.holder_id not in own:
             yield port_of_lease(lease.meta.name).port

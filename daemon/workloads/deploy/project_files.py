@@ -1,4 +1,4 @@
-"""Files of a project that a deploy needs in the cluster. Pure."""
+"""Checks that the cluster has the project files that a deploy mounts. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from spec.app import DEFAULT_TENANT
 
 
 def check_held(store: Store, app: control.AppSpec) -> None:
-    """The caller has all files that the app mounts, or the app mounts them already. Raises Refused."""
+    """Raises Refused unless the caller can access each mounted project file, or the app already mounts it."""
     tenant = app.tenant or DEFAULT_TENANT
     scopes, services = app_scopes(store, tenant, app.name), store.table(objects.Service).by("app", (tenant, app.name))
     mounted = {digest for service in services for digest in project_file_digests(service.spec.container)}

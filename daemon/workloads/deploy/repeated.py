@@ -1,6 +1,6 @@
-"""The answer to a deploy that was asked for twice, because the first answer was lost: what the first one did. Pure.
+"""Rebuilds the reply to a deploy that is retried because the first reply was lost. Pure.
 
-The second plan finds everything as it is to be. To say so would end the command before the new tasks are ready.
+The second plan finds nothing to change. Reporting that would end the command before the new tasks are ready.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ Change = control.ServiceChange
 def as_first(
     store: Store, planned: control.PlanAppReply, app: objects.App, revision: int
 ) -> tuple[control.PlanAppReply, int]:
-    """The plan with what was changed at `revision`, and the generation that the app got by it."""
+    """Returns the reply with the changes made at `revision`, and the generation that they gave the app."""
     stored = store.get(objects.App, app.meta.id)
     if stored is None:
         return planned, app.generation
-    if stored.meta.version != revision:  # another deploy has followed: who waits for this one is to notice
+    if stored.meta.version != revision:  # a later deploy has followed, which the waiting caller must notice
         return planned, max(stored.generation - 1, 1)
     deployed = {
         service.meta.name: service

@@ -20,14 +20,14 @@ from spec.words import names_text
 
 
 def needs_other_hosts(service: objects.Service) -> bool:
-    """Whether hosts without a task of the service must apply something before it works."""
+    """Returns whether hosts without a task of the service must apply something before it works."""
     spec = service.spec
     published = any(port.published for port in spec.ports)
     return published or spec.HasField("http") or spec.HasField("policy") or spec.HasField("export")
 
 
 def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
-    """Whether a fault is in the app of these services, or in a policy that closes one of them because it fails."""
+    """Returns whether a fault is in these services' app, or in a policy whose failure blocks one of them."""
     own = [each for each in services if tenant_of(each) == fault.meta.tenant]
     if (policy := store.get(objects.Policy, fault.subject_id)) is None:
         return any(each.app == fault.app for each in own)
@@ -49,14 +49,15 @@ def missing_certificates(store: Store, services: Iterable[objects.Service]) -> I
 
 
 def awaits_own_certificate(store: Store, services: Iterable[objects.Service]) -> bool:
-    """The cluster issues its own within a moment. An ACME server may take hours, so nobody waits for it."""
+    """Returns whether a certificate from the cluster's issuer is pending. ACME may take hours, and is not awaited."""
     return any(issuer == CLUSTER_ISSUER for _, issuer in missing_certificates(store, services))
 
 
 def check_app_serving(
     store: Store, services: Sequence[objects.Service], faults: Collection[PlannerFault], confirmed: Collection[str]
 ) -> CheckServingReply:
-    """`confirmed` has the ids of the nodes that have applied the app. One host that lags or fails is only a warning."""
+    """Returns whether the app is served. `confirmed` has the ids of the nodes that have applied it. One host that
+    lags or fails is only a warning."""
     reply = CheckServingReply(state=CheckServingReply.STATE_SERVED)
     for fault in faults:
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))

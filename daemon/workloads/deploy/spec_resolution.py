@@ -1,4 +1,4 @@
-"""What a deploy settles in the specs before it compares them: replicas, links, init images, shared networks. Pure."""
+"""Resolves replicas, links, init images and shared networks in specs before a deploy compares them. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SETTLED_FIELDS = (
 
 
 def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
-    """Without what a client has put into SETTLED_FIELDS; itself where that is nothing."""
+    """Returns the app with SETTLED_FIELDS cleared, or the same app if the client set none."""
     if not any(_settled_fields(app)):
         return app
     cleared = control.AppSpec()
@@ -39,7 +39,7 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
 
 
 def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
-    """Those that are set, each with the message that has it."""
+    """Yields the message and name of each field in SETTLED_FIELDS that is set."""
     for *steps, name in (path.split(".") for path in SETTLED_FIELDS):
         messages: list[Message] = list(app.services.values())
         for step in steps:
@@ -49,8 +49,8 @@ def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
 
 
 def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
-    """What the file says of the number is where a service begins that is scaled by its load (0: it says nothing). One
-    that is there and is scaled keeps the tasks that it has. Changes `spec` in place."""
+    """Sets the replicas of an autoscaled service, in place. The file's number (0 if omitted) is only the initial
+    one: a service that is already autoscaled keeps its count."""
     if not spec.HasField("autoscale"):
         return
     wanted = spec.replicas
@@ -60,8 +60,8 @@ def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -
 
 
 def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
-    """The app without what only the leader may fill in, and with the numbers of tasks and the limits that its
-    services are to have; itself where there is nothing to settle."""
+    """Returns the app with leader-only fields cleared, and with replica counts and default limits filled in; or the
+    same app if nothing changes."""
     app = _with_default_limits(store, _without_settled_fields(app), tenant)
     if not any(spec.HasField("autoscale") or spec.zones.counts for spec in app.services.values()):
         return app
@@ -75,7 +75,7 @@ def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppS
 
 
 def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
-    """A default is never below what the service reserves, which would make it invalid."""
+    """Applies the tenant's default limits, raised to the service's reservation so that the spec stays valid."""
     tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
     cpu, memory = tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes
     processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0
@@ -92,8 +92,7 @@ def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> contr
 
 
 def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:
-    """`external_links` name containers of other apps as Docker calls them; from here on their services.
-    Changes the specs in place. Raises Refused (NOT_FOUND)."""
+    """Resolves the Docker container names in `external_links` to services, in place. Raises Refused (NOT_FOUND)."""
     for name in sorted(app.services):
         for link in app.services[name].links:
             if link.external:
@@ -101,7 +100,7 @@ def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> No
 
 
 def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:
-    """SERVICE.APP"""
+    """Returns SERVICE.APP for a Docker container name."""
     wanted = _NUMBER.sub("", container)
     for service in store.table(objects.Service):
         names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
@@ -117,7 +116,7 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
 def settle_init_images(
     store: Store, scopes: Scopes, container: objects.ContainerSpec, before: objects.ContainerSpec | None
 ) -> None:
-    """Notes in place what the images' names stand for now; where that is not known, what they stood for before."""
+    """Sets each init image's digest in place, keeping the previous digest if the image is unknown."""
     known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
     for init in container.init_tasks:
         if not init.image:
@@ -127,8 +126,8 @@ def settle_init_images(
 
 
 def settle_network_sharing(app: control.AppSpec) -> None:
-    """Notes in the specs, in place, whose network others share: what listens on its ports may be theirs, and they start
-    after it."""
+    """Marks the services whose network others share, in place: those others start later, and may be the ones that
+    listen on its ports."""
     owners = {spec.container.network_of for spec in app.services.values()}
     for name in app.services:
         app.services[name].container.network_shared = name in owners

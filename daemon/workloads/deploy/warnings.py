@@ -1,4 +1,4 @@
-"""What a deploy says though it goes ahead: why tasks may stay pending, or surprise. Pure."""
+"""Builds the warnings of an accepted deploy: why tasks may stay pending or behave unexpectedly. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SERVICES_SHOWN_MAX = 6
 
 
 def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
-    """Sorted by service; what is the same for most of them is said once, at the end."""
+    """Returns the warnings sorted by service, followed by those that cover several services."""
     found: list[str] = []
     for name in sorted(app.services):
         found += [f"service {name}: {words}" for words in _of_service(store, app, name)]
@@ -40,8 +40,8 @@ def _of_failover(store: Store, app: control.AppSpec) -> Iterator[str]:
 
 
 def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
-    """Of services whose volumes this deploy creates; later ones need not repeat it. `changed`: of those whose volumes
-    can all be made again as they began until something in them has changed."""
+    """Warns that newly created volumes pin tasks to their host; later deploys do not repeat it. `changed` selects
+    the services whose volumes can all be recreated, and so pin them only once modified."""
     tenant = app.tenant or DEFAULT_TENANT
     mobile = {name for name, each in app.volumes.items() if fails_over(each.storage) or each.storage.driver == MEMORY}
     named = {
@@ -106,7 +106,7 @@ def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
 
 
 def _remade(spec: objects.ServiceSpec) -> bool:
-    """Whether all of its volumes can be made again as they began."""
+    """Returns whether all of the service's volumes can be recreated from project files."""
     named = [each for each in spec.container.mounts if each.kind == objects.Mount.KIND_VOLUME and each.source]
     return all(mount.HasField("shipped") for mount in named)
 

@@ -1,4 +1,4 @@
-"""What a deploy settles and checks of services that name zones, or keep their tasks in one that is cut off. Pure."""
+"""Resolves and checks `replicas_per_zone` and `on_disconnect` in a deploy. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from spec.zones import is_kept
 
 
 def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list[str]:
-    """From slot 1 on. A slot stays in the zone that it had `before`, as long as that has room."""
+    """Returns the zone of each slot, from slot 1. A slot keeps its zone from `before` while that has room."""
     room, zones = Counter(counts), []
     for slot in range(1, sum(counts.values()) + 1):
         zone = before.get(slot, "")
@@ -30,7 +30,7 @@ def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list
 
 
 def settle_slots(store: Store, name: str, before: objects.Service | None, spec: objects.ServiceSpec) -> None:
-    """Changes `spec` in place. Raises Refused where a slot would have to leave its data behind."""
+    """Assigns slots to zones, in place. Raises Refused if a slot would have to leave its data behind."""
     if not spec.zones.counts:
         return
     was = _zones_now(store, before) if before is not None and not before.removing else {}
@@ -54,7 +54,7 @@ def _zones_now(store: Store, service: objects.Service) -> dict[int, str]:
 
 
 def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
-    """After external volumes are settled. Raises Refused."""
+    """Raises Refused for unsupported zone settings. External volumes must be resolved first."""
     for name in sorted(app.services):
         spec = app.services[name]
         if spec.on_disconnect or spec.zones.counts:

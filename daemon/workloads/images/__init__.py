@@ -1,1 +1,1 @@
-"""Images from registries: who is asked and how, pulls on the host that leads, and what becomes of images."""
+"""Manages the cluster's images: registry settings, pulls on the leader, distribution and removal."""

@@ -1,4 +1,4 @@
-"""What a tenant takes along from the shared images when `fairway tenant create` isolates it. Pure."""
+"""Copies the shared images that a tenant uses when `fairway tenant create` isolates it. Pure."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from runtime.images.names import with_digest
 
 
 def adopt_images(draft: Draft, tenant: str) -> None:
-    """Copies the images that its services name, and those that they, their revisions and their tasks are made of.
-    `store` is from before the change. Registry logins are not copied: they open more than the tenant has used."""
+    """Copies the images that the tenant's services name, and those that its services, revisions and tasks use.
+    Registry logins are not copied, because they give access to more than the tenant has used."""
     store = draft.store
     store, scope = whole(store), ImageScope(tenant)
     copies: dict[str, objects.Image] = {}

@@ -1,4 +1,4 @@
-"""The registries that an admin has limited a tenant to. Pure."""
+"""Enforces the list of registries that an admin has limited a tenant to. Pure."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from spec.registries import LOCAL_REGISTRY, registry_name
 
 
 def repository_of(name: str) -> str:
-    """redis:7 -> docker.io/library/redis. Raises InvalidRequest."""
+    """Returns the full repository name: docker.io/library/redis for redis:7. Raises InvalidRequest."""
     parts = parse_name(name)
     return f"{parts.registry}/{parts.repository}"
 
 
 def origin_of(image: objects.Image) -> str:
-    """The repository that it was pulled from, whatever it is called now; LOCAL_REGISTRY if it was loaded."""
+    """Returns the repository that an image was pulled from, whatever its name now; LOCAL_REGISTRY if it was loaded."""
     return image.origin or (repository_of(image.meta.name) if image.pulled_unix_ms else LOCAL_REGISTRY)
 
 
@@ -29,7 +29,7 @@ def allows(store: Store, tenant: str, origin: str) -> bool:
 
 
 def check_origin(store: Store, tenant: str, what: str, origin: str) -> None:
-    """`what`: the image in words. Raises Refused."""
+    """Raises Refused if the tenant may not use images from `origin`. `what` names the image in the message."""
     stored = isolated_tenant(store, tenant)
     if stored is None or allows(store, tenant, origin):
         return
@@ -42,6 +42,6 @@ def check_origin(store: Store, tenant: str, what: str, origin: str) -> None:
 
 
 def _canonical(place: str) -> str:
-    """Ends with a slash, so that ghcr.io/acme covers neither ghcr.io/acme-labs nor ghcr.io.example."""
+    """Normalises a prefix and appends a slash, so ghcr.io/acme covers neither ghcr.io/acme-labs nor ghcr.io.example."""
     host, _, path = f"{place}/".partition("/")
     return f"{registry_name(host.lower().removesuffix(':443'))}/{path}"

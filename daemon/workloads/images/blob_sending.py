@@ -1,5 +1,5 @@
-"""Gives blobs to other hosts: a few transfers at a time, and no faster than the configuration allows. Images are for
-every host, files of projects only for those that may read them."""
+"""Sends blobs to other hosts, a few at a time and within the configured bandwidth. Any host may read images; only
+authorised hosts may read project files."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from runtime.images.store import ImageStore
 
 SENDS_AT_ONCE_MAX = 8
 SENDS_WAITING_MAX = 64
-TURN_WAIT_S_MAX = 5.0  # who waited so long is told to look elsewhere
+TURN_WAIT_S_MAX = 5.0  # a reader that waits longer is refused, and tries another host
 DIGESTS_ASKED_MAX = 1_000
 TASK_NEWS_S_MAX = 5.0  # a host may have heard of its task before this one
 TASK_POLL_S = 0.1
 
 
 class Bandwidth:
-    """Lets so many bytes pass a second, in the order in which they come; 0: all at once."""
+    """Limits the bytes per second, first come first served. A limit of 0 means none."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second
@@ -40,17 +40,17 @@ class Bandwidth:
 
 
 class BlobSending:
-    """Lives as long as the daemon."""
+    """Serves this host's blobs, for the lifetime of the daemon."""
 
     def __init__(self, images: ImageStore, bytes_per_second_max: int, may_read: Callable[[str, str], bool]) -> None:
-        """`may_read(node id, manifest digest)`: whether a host may have these project files."""
+        """`may_read(node id, manifest digest)` returns whether a host may read these project files."""
         self._images = images
         self._may_read = may_read
         self._bandwidth = Bandwidth(bytes_per_second_max)
         self._turns = trio.Semaphore(SENDS_AT_ONCE_MAX)
 
     async def find(self, request: host.FindBlobsRequest, reader: str) -> host.FindBlobsReply:
-        """Which blobs are here that the host `reader` may read. Raises Refused."""
+        """Returns which of the blobs are here and readable by the host `reader`. Raises Refused."""
         if len(request.digests) > DIGESTS_ASKED_MAX:
             raise Refused(f"more than {DIGESTS_ASKED_MAX} blobs are asked for at once")
         try:
@@ -62,8 +62,8 @@ class BlobSending:
         return host.FindBlobsReply(held=held, sending=busy)
 
     async def send(self, request: host.ReadBlobRequest, reader: str, send: Send) -> None:
-        """A blob from an offset on. Raises Refused; EXHAUSTED where too many others read, DENIED where the host
-        `reader` may not have it."""
+        """Streams a blob from an offset. Raises Refused: EXHAUSTED if too many others are reading, DENIED if the
+        host `reader` may not read it."""
         try:
             await self._check(request.digest, reader)
             async with (

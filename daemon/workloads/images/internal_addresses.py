@@ -1,4 +1,4 @@
-"""The addresses that the leader must not connect to when it pulls for a limited caller. Pure."""
+"""Decides which addresses the leader must not connect to when it pulls for a limited caller. Pure."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from spec.registries import admin_settings
 
 
 class InternalAddresses:
-    """The cluster's networks, except for the registries that an admin has named."""
+    """Blocks the cluster's networks, except for the registries that an admin has named."""
 
     def __init__(self, store: Store, tenant: str) -> None:
-        """`store`: the whole one."""
+        """`store` must be the unfiltered store."""
         self._listed = {name.partition("/")[0].lower() for name in _listed(store, tenant)}
         self._networks = ClusterNetworks(store)
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
-        """`host` is what a URL names, and `address` what that resolves to."""
+        """Returns whether a connection is allowed. `host` is from the URL, and `address` is what it resolves to."""
         found = address_in(address)
         if found is None or str(found) in METADATA_SERVICES:
             return False
@@ -32,7 +32,7 @@ class InternalAddresses:
 
 
 def _listed(store: Store, tenant: str) -> Iterator[str]:
-    """The registries that an admin has named. A login does not count, since developers make those."""
+    """Yields the registries that an admin has named. A login does not count, since developers create those."""
     for registry in store.table(objects.Registry):
         if registry.meta.tenant in ("", tenant) and any(admin_settings(registry)):
             yield registry.meta.name

@@ -1,4 +1,4 @@
-"""While the leader pulls an image, a few other hosts take each layer as soon as it is here.
+"""Offers each layer to a few other hosts as soon as the leader has pulled it.
 
 They have most of the image when the pull ends, and are sources for the rest of the cluster. It is only a head start:
 whatever fails here, hosts fetch what they lack once the image is in the cluster's state.
@@ -29,21 +29,21 @@ AFTER_PULL_S_MAX = 3600.0  # for a host to take the rest
 
 
 class Offers:
-    """`run` it: the calls outlast the pull, since a host keeps its layers only while its call is open."""
+    """Sends the offers from its `run` task. Calls outlast the pull: a host keeps layers only while its call is open."""
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled."""
+        """Runs the offer calls until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
 
     @contextlib.contextmanager
     def of(self, manifest: Manifest) -> Iterator[Callable[[Blob], None]]:
-        """Around a pull and its commit; gives the function that offers a layer. An error withdraws all offers."""
+        """Wraps a pull and its commit, and yields the function that offers a layer. An error withdraws all offers."""
         assert self._nursery is not None
         own = self._context.identity.node_id
         nodes = self._context.store.table(objects.Node)

@@ -1,4 +1,4 @@
-"""The cluster's images as operators change them: loaded, pulled, named anew, removed. Pure."""
+"""Plans changes to the cluster's images: loading, pulling, tagging and removing. Pure."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
 
 @dataclass(frozen=True)
 class Arrived:
-    """An image that the leader holds now."""
+    """Describes an image that the leader has just loaded or pulled."""
 
     image: LoadedImage
-    index_digest: str = ""  # that its registry has it by
+    index_digest: str = ""  # its digest in the registry
     pulled_unix_ms: int = 0
 
 
@@ -71,7 +71,7 @@ def plan_arrival(
 
 
 def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str) -> objects.Image:
-    """A further name for an image. Raises Refused."""
+    """Adds another name for an image. Raises Refused."""
     naming = _Naming(draft, importer, replace_apps=True)
     named = naming.give(name, image)
     naming.finish()
@@ -149,7 +149,7 @@ class _Naming:
 
 
 def _check_project_files(name: str, content: objects.Image) -> None:
-    """Hosts go by the name when they decide who keeps and who may read an image."""
+    """Reserves the names of project files: hosts decide by the name who keeps and who may read an image."""
     are_files = content.operating_system == shipped_files.OPERATING_SYSTEM
     if not are_files or name != shipped_files.image_name(content.manifest_digest):
         raise Refused(
@@ -158,13 +158,13 @@ def _check_project_files(name: str, content: objects.Image) -> None:
 
 
 def _names_of(store: Store, image: objects.Image) -> set[str]:
-    """The ids of the images in its scope that have its content."""
+    """Returns the ids of the images in the same scope that have the same content."""
     same = store.table(objects.Image).by("manifest", image.manifest_digest)
     return {other.meta.id for other in same if scope_of(other) == scope_of(image)}
 
 
 def users_of(store: Store, image: objects.Image) -> list[str]:
-    """APP/SERVICE that are made of it, or mount its files, now."""
+    """Returns APP/SERVICE for each service that now runs the image or mounts its files."""
     return sorted(
         {
             f"{service.app}/{service.meta.name}"
@@ -177,7 +177,7 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
 
 
 def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
-    """The images that a name, a digest or the beginning of one stands for. Raises Refused where there is none."""
+    """Returns the images that match a name, a digest or a digest prefix. Raises Refused if there is none."""
     try:
         name = normalise_reference(text)
     except InvalidRequest:
@@ -196,8 +196,8 @@ def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
 
 
 def one_matching(among: Iterable[objects.Image], text: str) -> objects.Image:
-    """Where a tenant and its apps have images of one name, the latest. Raises Refused where there is none, or names of
-    different content."""
+    """Returns the one matching image; if a tenant and its apps share the name, the latest, preferring an app's.
+    Raises Refused if none matches, or the matches differ in content."""
     images = matching(among, text)
     if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
         return max(images, key=lambda image: (bool(image.app), image.meta.updated_unix_ms))
@@ -210,7 +210,7 @@ def one_matching(among: Iterable[objects.Image], text: str) -> objects.Image:
 
 
 def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
-    """For a debug container next to the task. Raises Refused."""
+    """Returns the image for a debug container next to the task. Raises Refused."""
     scopes = scopes_for(store, task)
     usable = (image for image in store.table(objects.Image) if scope_of(image) in scopes)
     image = one_matching((image for image in usable if not is_project_files(image.meta.name)), text)
@@ -219,7 +219,7 @@ def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
 
 
 def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest) -> objects.Image:
-    """Raises Refused."""
+    """Tags an image and returns it under the new name. Raises Refused."""
     image = one_matching(nameable(draft.store).table(objects.Image), request.image)
     try:
         name = normalise_reference(request.name)
@@ -231,7 +231,7 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
 
 
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
-    """Raises Refused."""
+    """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
     found = matching(nameable(store).table(objects.Image), request.image)
     removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
@@ -251,7 +251,7 @@ def _is_own(importer: Importer, image: objects.Image) -> bool:
 
 
 def plan_prune(draft: Draft, importer: Importer, request: control.PruneImagesRequest) -> control.PruneImagesReply:
-    """Removes what nothing needs and came a while ago."""
+    """Removes the images that nothing needs and that arrived at least `request.unused_ms` ago."""
     reply = control.PruneImagesReply()
     sizes: dict[str, int] = {}
     for image in sorted(unneeded(draft.store), key=lambda image: image.meta.name):

@@ -47,7 +47,7 @@ R = TypeVar("R")
 
 
 class Writes(Protocol):
-    """How a pull gets into the store: through a call, or as the leader's own work."""
+    """Commits a pull's result, either on behalf of an API call or as the leader's own work."""
 
     async def commit(self, plan: Plan[R]) -> R: ...
     async def dry_run(self, plan: Plan[R]) -> R: ...
@@ -55,7 +55,7 @@ class Writes(Protocol):
 
 @dataclass
 class Progress:
-    """How far a pull has come; layers in the order of the image, known once its manifest is."""
+    """Tracks a pull's progress. Layers are in the image's order, and known once the manifest is."""
 
     layers: list[control.LayerProgress] = field(default_factory=list)
     by_digest: dict[str, control.LayerProgress] = field(default_factory=dict)
@@ -83,7 +83,7 @@ class _Pull:
 
 
 class ImagePulls:
-    """Lives as long as the host is in the cluster; pulls only while it leads."""
+    """Pulls images while this host leads. It exists as long as the host is in the cluster."""
 
     def __init__(self, context: VoterContext, images: ImageStore, intake: Intake, arrived: Callable[[], None]) -> None:
         self._context = context
@@ -96,8 +96,8 @@ class ImagePulls:
     async def pull(
         self, importer: Importer, writes: Writes, text: str, refresh: bool, progress: Progress
     ) -> tuple[objects.Image, bool]:
-        """The image as the importer has it now, and whether it was there already. Without `refresh` nobody is asked
-        where it has one of the name. Raises Refused."""
+        """Returns the importer's image, and whether it was already there. Without `refresh`, no registry is
+        contacted if the importer has an image of that name. Raises Refused."""
         try:
             name, parts = normalise_reference(text), parse_name(text)
         except InvalidRequest as error:
@@ -121,7 +121,7 @@ class ImagePulls:
                 raise Refused(f"image {text} took longer than {PULL_S_MAX / 3600:g} hours", Kind.UNAVAILABLE) from None
 
     async def check(self, importer: Importer, registry: objects.Registry) -> None:
-        """That a registry accepts this login. Raises Refused."""
+        """Checks that a registry accepts this login. Raises Refused."""
         from runtime.registry.client import RegistryClient  # see puller
 
         settings = registries.with_cluster_settings(self._context.store, registry)
@@ -140,7 +140,7 @@ class ImagePulls:
         return Puller(partial(self._endpoint_of, importer), self._may_connect(importer))
 
     def sources(self, importer: Importer, parts: ImageName) -> Sequence[Source]:
-        """Mirrors, and then the registry itself."""
+        """Returns the mirrors, followed by the registry itself."""
         return registries.sources(self._context.store, importer.tenant, parts, self._password_of)
 
     async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
@@ -150,7 +150,7 @@ class ImagePulls:
             if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
                 digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
                 if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):
-                    return await self._confirm(pull, known), True  # held by a host, and the question costs no pull
+                    return await self._confirm(pull, known), True  # a host has it, and the check cost no pull
             resolved = await puller.resolve(pull.name, parts.reference, sources, host_architecture())
             manifest = resolved.manifest
             expected = LoadedImage(pull.name, manifest.digest, manifest.config.digest, "", "", manifest.total_bytes)
@@ -184,7 +184,7 @@ class ImagePulls:
         return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
     async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:
-        """The image is up to date, but an app's own one of this name may not be."""
+        """Points the name at an up-to-date image again, since an app's own image of this name may be outdated."""
         if pull.parts.by_digest:
             return known
 
@@ -197,7 +197,8 @@ class ImagePulls:
         return await pull.writes.commit(plan)
 
     async def _proof(self, importer: Importer) -> Proof | None:
-        """Only an admin's pull into the shared images may use whatever layers this host has."""
+        """Returns which local layers the importer may reuse; None means all, for an admin's pull into the shared
+        images."""
         if not importer.limited and importer.scopes == (SHARED,):
             return None
         store = self._context.store
@@ -227,7 +228,7 @@ class ImagePulls:
 
     @contextlib.asynccontextmanager
     async def _alone(self, scopes: Scopes, name: str) -> AsyncIterator[None]:
-        """One pull of a name at a time: who comes second finds it done."""
+        """Allows one pull of a name at a time, so that a second caller finds it done."""
         lock = self._locks.setdefault((scopes, name), trio.Lock())
         if lock.statistics().tasks_waiting >= WAITING_MAX:
             raise Refused(f"{WAITING_MAX} others wait for image {name} already", Kind.EXHAUSTED)

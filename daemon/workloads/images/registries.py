@@ -1,4 +1,4 @@
-"""Operators' settings of registries, and whom they make a pull ask. Pure: passwords come here sealed already."""
+"""Stores registry settings, and derives the sources of a pull from them. Pure: passwords arrive already sealed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OpenPassword = Callable[[objects.Registry], str]
 
 
 def checked_name(text: str) -> str:
-    """host[:port]; raises Refused."""
+    """Returns the registry's name as host[:port]. Raises Refused."""
     try:
         return registry_name(text)
     except ValueError as error:
@@ -30,19 +30,19 @@ def checked_name(text: str) -> str:
 
 
 def find_registry(store: Store, tenant: str, name: str) -> objects.Registry | None:
-    """Tenants that are not isolated share theirs."""
+    """Returns a tenant's settings for a registry. Tenants that are not isolated share theirs."""
     owner = tenant_scope(store, tenant).tenant
     return store.table(objects.Registry).unique("name", (owner, name) if owner else name)
 
 
 def settings_for(store: Store, tenant: str, name: str) -> objects.Registry:
-    """What a tenant's pulls go by. `store`: the whole one."""
+    """Returns the effective settings for a tenant's pulls. `store` must be the unfiltered store."""
     own = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
     return with_cluster_settings(store, own)
 
 
 def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Registry:
-    """How to reach a registry is the same for all, unless an admin has set it for the tenant. A login never is."""
+    """Fills in the cluster's connection settings where an admin set none for the tenant. A login is never inherited."""
     shared = store.table(objects.Registry).unique("name", own.meta.name)
     if shared is None or shared.meta.id == own.meta.id:
         return own
@@ -53,7 +53,7 @@ def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Regist
 
 
 def updated(known: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
-    """The registry as it is after the request; `sealed` is the password of its login. Raises Refused."""
+    """Returns the registry with the request applied. `sealed` is the login's password. Raises Refused."""
     try:
         check_update(request)
     except ValueError as error:
@@ -84,7 +84,7 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
 
 
 def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
-    """Raises Refused. One that says nothing any more is forgotten."""
+    """Updates a registry's settings, and deletes an entry that becomes empty. Raises Refused."""
     known = find_registry(draft.store, tenant, checked_name(request.registry))
     after = updated(known, request, sealed)
     after.meta.tenant = tenant_scope(draft.store, tenant).tenant
@@ -108,7 +108,7 @@ def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryReques
 
 
 def plan_removal(draft: Draft, tenant: str, text: str) -> None:
-    """Raises Refused."""
+    """Deletes a registry's settings. Raises Refused."""
     known = find_registry(draft.store, tenant, checked_name(text))
     if known is None:
         raise Refused(f"there are no settings for registry {text}; `fairway registry ls` lists them", Kind.NOT_FOUND)
@@ -116,14 +116,14 @@ def plan_removal(draft: Draft, tenant: str, text: str) -> None:
 
 
 def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:
-    """How to speak with a registry. Raises Refused where its password cannot be opened."""
+    """Returns the connection settings of a registry. Raises Refused if its password cannot be unsealed."""
     password = open_password(registry) if registry.user else ""
     name = registry.meta.name
     return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password, registry.credential_helper)
 
 
 def sources(store: Store, tenant: str, image: ImageName, open_password: OpenPassword) -> list[Source]:
-    """Whom to ask for an image: the mirrors of its registry, then that itself. Raises Refused."""
+    """Returns where to pull an image from: its registry's mirrors, then the registry. Raises Refused."""
     own = settings_for(store, tenant, image.registry)
     found = []
     for mirror in own.mirrors:

@@ -34,7 +34,7 @@ UPLOADS = Lane("uploads", 4)
 
 
 class Intake:
-    """`store`: the whole one. `folder`: where uploads and downloads wait until they are verified."""
+    """Limits transfers. `store` is unfiltered; `folder` holds uploads and downloads until they are verified."""
 
     def __init__(self, store: Store, room: Room, folder: Path) -> None:
         self.folder = folder
@@ -45,7 +45,7 @@ class Intake:
 
     @contextlib.asynccontextmanager
     async def turn(self, lane: Lane, importer: Importer) -> AsyncIterator[Reservation]:
-        """Waits only for the tenant's own transfers. Raises Refused."""
+        """Waits for a free slot, behind the tenant's own transfers only. Raises Refused."""
         await trio.to_thread.run_sync(lambda: self.folder.mkdir(parents=True, exist_ok=True))
         key = (lane, importer.owner, importer.limited)
         turns = self._turns.setdefault(key, trio.Semaphore(lane.at_once_max))
@@ -60,7 +60,8 @@ class Intake:
                 self._coming_bytes[importer.owner] -= reservation.size_bytes
 
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
-        """Counts only the tenant's own transfers, since a registry can announce bytes that it never sends."""
+        """Grows a reservation. Only the tenant's own transfers count, as a registry can announce bytes it never
+        sends."""
         owner = reservation.importer.owner
         others_bytes = self._coming_bytes[owner] - reservation.size_bytes
         total_bytes = others_bytes + size_bytes
@@ -80,7 +81,7 @@ class Intake:
 
 @dataclass
 class Reservation:
-    """The room that one transfer has reserved."""
+    """Holds the space that one transfer has reserved."""
 
     intake: Intake
     importer: Importer
@@ -88,13 +89,13 @@ class Reservation:
     size_bytes: int = 0
 
     def grow_to(self, size_bytes: int) -> None:
-        """Call it before the bytes are written. Raises Refused."""
+        """Reserves space, which must happen before the bytes are written. Raises Refused."""
         if size_bytes > self.size_bytes:
             self.intake.grow(self, size_bytes)
 
 
 def _spare_bytes(store: Store, tenant: str, images: Iterable[objects.Image]) -> int | None:
-    """Generous by one image, which the new one may replace or equal. The commit counts exactly."""
+    """Returns the free quota plus one image, which the new one may replace or equal. The commit counts exactly."""
     quota = quota_of(store, tenant)
     if not quota.HasField("image_bytes"):
         return None

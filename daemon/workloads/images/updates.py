@@ -57,7 +57,7 @@ def _wants_alert(service: objects.Service) -> bool:
 
 
 class ImageUpdates:
-    """Runs on the leader. `of_services`: by id, the last results for services that want the alert."""
+    """Checks images on the leader. `of_services` holds the last result of each service that wants the alert, by id."""
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
         self._voter, self._pulls = voter, pulls
@@ -69,7 +69,7 @@ class ImageUpdates:
         return Loop("image updates", POLL_INTERVAL_S, self._work, wakes=changes_to("services"), settle_s=5)
 
     async def check(self, services: Iterable[objects.Service], limited: bool) -> list[ImageUpdate]:
-        """One result for each image. `limited`: the caller is not an admin."""
+        """Returns one result for each image. `limited` means that the caller is not an admin."""
         users: dict[_Running, list[str]] = {}
         for service in services:
             users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
@@ -137,7 +137,7 @@ async def _ask(puller: Puller, sources: Sequence[Source], tag: str, running: _Ru
 
 
 async def _first(sources: Sequence[Source], ask: Callable[[Source], Awaitable[T]]) -> T:
-    """Raises the failure of the first source where all fail."""
+    """Returns the first successful answer. If all sources fail, raises the first one's error."""
     failures = []
     for source in sources:
         try:

@@ -1,4 +1,4 @@
-"""Which of a repository's tags are later versions of a tag. Pure."""
+"""Finds the tags of a repository that are later versions of a tag. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DIGITS_MORE_MAX = 1  # of the major version; with more, it is a date or a build 
 
 
 def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
-    """The highest tag with the same major version, and the highest with a higher one; empty where there is none.
+    """Returns the highest later tag with the same major version, and with a higher one; each empty if there is none.
 
     Only tags of the same shape count: 16.2-alpine is followed by 16.3-alpine, and not by 17, 16.3.1 or 17.0-rc1.
     """
@@ -29,7 +29,7 @@ def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
 
 
 def _parsed(tag: str) -> tuple[tuple[str, int, str], tuple[int, ...]] | None:
-    """Its shape, and its numbers."""
+    """Returns a tag's shape and its version numbers, or None if it is not a version."""
     if (match := _TAG.fullmatch(tag)) is None:
         return None
     numbers = tuple(map(int, match[2].split(".")))

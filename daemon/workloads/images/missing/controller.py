@@ -1,4 +1,4 @@
-"""The leader pulls what services wait for: carries out daemon/workloads/images/missing/plan.py."""
+"""Pulls the images that services wait for, as plan.py decides."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ R = TypeVar("R")
 
 @dataclass
 class _Queue:
-    """Of one tenant or app, whose images are pulled one after the other."""
+    """Tracks the pull attempts of one tenant or app, whose images are pulled one at a time."""
 
     settings: object
     tries: dict[str, Try] = field(default_factory=dict)
 
 
 class MissingImageController:
-    """Runs on the leader (daemon/leader/leadership.py)."""
+    """Pulls missing images on the leader, and retries failures with a backoff."""
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
         self._voter = voter
@@ -46,7 +46,7 @@ class MissingImageController:
         self._ended = trio.Event()
 
     async def work(self) -> float:
-        """Pulls the images that are due; seconds until the next look."""
+        """Pulls the images that are due, and returns the seconds until the next poll."""
         self._busy.clear()
         async with trio.open_nursery() as nursery:
             while True:

@@ -1,4 +1,4 @@
-"""Which images services wait for that a registry may have, and when to ask for them again. Pure."""
+"""Decides which missing images to pull for services, and when to retry. Pure."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from proto.process.backoff import delay_after
 from raft.store import Store
 
 AGAIN_S_MIN = 15.0
-AGAIN_S_MAX = 900.0  # registries count what they refuse, too
+AGAIN_S_MAX = 900.0  # refused requests count against registries' rate limits too
 
 
 @dataclass
 class Try:
-    """Of an image that did not come."""
+    """Records a failed pull and when to retry it."""
 
     next_s: float
     wait_s: float
@@ -30,7 +30,7 @@ class Try:
 
 
 def wanted_images(store: Store) -> dict[Importer, list[str]]:
-    """The names in services that have no image and may be pulled; each once for whom it is pulled, sorted."""
+    """Returns the sorted, distinct names of missing images that may be pulled, by importer."""
     by_app: dict[ImageScope, set[str]] = {}
     for service in store.table(objects.Service).where(_lacks_image):
         for name in unknown_images(service):
@@ -53,14 +53,14 @@ def _lacks_image(service: objects.Service) -> bool:
 
 
 def settings_version(store: Store, tenant: str) -> frozenset[tuple[str, int]]:
-    """Changes when a pull that was refused to the tenant might succeed."""
+    """Returns a value that changes whenever a pull that was refused to the tenant might succeed."""
     metas = [each.meta for each in store.table(objects.Registry) if each.meta.tenant in ("", tenant)]
     metas += [each.meta for each in store.table(objects.Tenant) if each.meta.name == tenant]
     return frozenset((meta.id, meta.version) for meta in metas)
 
 
 def unknown_images(service: objects.Service) -> Iterator[str]:
-    """Of its container and its init tasks, what may be pulled and is not resolved yet."""
+    """Yields the unresolved images of a service's container and init tasks that may be pulled."""
     container = service.spec.container
     if container.pull_policy == objects.PULL_POLICY_NEVER:
         return
@@ -72,7 +72,7 @@ def unknown_images(service: objects.Service) -> Iterator[str]:
 
 
 def next_due(wanted: list[str], tries: dict[str, Try], now_s: float) -> tuple[str | None, float]:
-    """The image to pull now, or None and for how many seconds to wait."""
+    """Returns the image to pull now, or None and the seconds to wait."""
     waits = []
     for name in wanted:
         before = tries.get(name)

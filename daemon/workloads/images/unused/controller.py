@@ -1,4 +1,4 @@
-"""Has the cluster let go of images that nothing uses: carries out plan.py."""
+"""Removes images that nothing uses, as plan.py decides."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from proto import objects_pb2 as objects
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 300.0
-FULL_POLL_S = 90.0  # while a disk is full: a host takes a minute until an image that left is gone from it
+FULL_POLL_S = 90.0  # while a disk is full: a host takes a minute to delete a removed image
 
 
 async def remove_unused_images(writer: Writer, keep_days: int) -> None:
-    """Waits for the next look, and looks."""
+    """Waits for the next poll, which comes sooner if a disk is full, and removes unused images."""
     await trio.sleep(FULL_POLL_S)
     waited_s = FULL_POLL_S
     while waited_s < POLL_INTERVAL_S and not writer.store.table(objects.Node).where(disk_is_full):

@@ -1,6 +1,7 @@
-"""Which images leave the cluster because nothing has used them for long, or because disks are full. Pure.
+"""Decides which images to remove because they have long been unused, or because disks are full. Pure.
 
-Only those that came from a registry and can come from there again: what was loaded has no other source.
+Apart from project files, only pulled images are removed: they can be pulled again, while loaded ones have no other
+source.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ PRESSURE_UNUSED_MS_MIN = 3_600_000  # of what goes because a disk is full: it ma
 
 @dataclass(frozen=True)
 class Leaving:
-    """An image that the cluster lets go."""
+    """Describes an image that is removed from the cluster."""
 
     name: str
     size_bytes: int
@@ -31,9 +32,9 @@ class Leaving:
 
 
 def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
-    """Notes since when an image is not used, and removes what was not used for `keep_days` (0: none for that). Where
-    hosts say that their disks are full, the one that was unused for longest goes as well: one a look, for only its
-    end shows how much that frees."""
+    """Records since when each image is unused, and removes those unused for `keep_days` (0 turns that off). If hosts
+    report full disks, it also removes the longest unused one: one per round, since only its removal shows how much
+    that frees."""
     store, now_unix_ms = draft.store, draft.now_unix_ms
     leaving = []
     images = list(store.table(objects.Image))
@@ -78,7 +79,7 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
 
 
 def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
-    """Scope and manifest digest -> when the last of its tasks that are remembered ended."""
+    """Returns when the last stored task of each image ended, by scope and manifest digest."""
     found: dict[tuple[ImageScope, str], int] = {}
     for task in store.table(objects.Task).where(ended):
         for key in itertools.product(scopes_for(store, task), digests_of(task)):
@@ -87,5 +88,5 @@ def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
 
 
 def disk_is_full(node: objects.Node) -> bool:
-    """By the node's own words: above its high watermark, with nothing more to free."""
+    """Returns whether the node reports a disk above its high watermark, with nothing more to free."""
     return any(condition.kind == CONDITION for condition in node.conditions)
