@@ -1,1 +1,1 @@
-"""fairwayd: wires consensus, network, storage and runtime into one daemon."""
+"""Implements fairwayd, which wires consensus, network, storage and runtime into one daemon."""

@@ -1,4 +1,4 @@
-"""The `fairwayd` command."""
+"""Implements the `fairwayd` command."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from proto.process import grpc_trio, umask
 from raft import interpreter
 from raft.errors import MemberFault
 
-# Of gRPC's port, which takes TLS 1.2 too. gRPC lets the client choose, so it gets only one cipher for that version.
+# The gRPC port also accepts TLS 1.2. gRPC lets the client choose, so only one cipher is offered for that version.
 TLS_CIPHERS = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE-ECDSA-AES128-GCM-SHA256"
 EXIT_CONFIGURATION = 78  # EX_CONFIG of sysexits(3)
 
 
 def main() -> int:
-    """Runs the daemon until SIGTERM or SIGINT; exit status 0, 1 (it failed), 78 (its settings are wrong)."""
+    """Runs the daemon until SIGTERM or SIGINT. Returns 0, 1 on failure, or 78 for invalid settings."""
     arguments = _parser().parse_args()
     logging.basicConfig(
         stream=sys.stderr,
@@ -51,7 +51,7 @@ def main() -> int:
     os.umask(umask.PRIVATE)
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     os.environ.setdefault("GRPC_SSL_CIPHER_SUITES", TLS_CIPHERS)
-    # Else gRPC writes a line for each handshake that fails, as every second with a host whose certificate has expired.
+    # Otherwise gRPC logs every failed handshake: one a second for a host whose certificate has expired.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if arguments.clean:
         return _clean(config)
@@ -80,7 +80,7 @@ async def _run(config: configuration.Config) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             daemon = Fairwayd(config, Machine(config))
             await nursery.start(daemon.run)
-            # What lives as long as the daemon is not looked at again by the collector.
+            # Exempt the objects that live as long as the daemon from later garbage collections.
             gc.collect()
             gc.freeze()
             notify("READY=1")

@@ -1,8 +1,8 @@
-"""Notices that this host has another address, and makes what hangs on the old one new at once.
+"""Detects a change of this host's address, so that whatever depends on the old one is renewed at once.
 
-Its own session with the leader brings the new address into the state, and the state brings it to all hosts. Connections
-from the old address are dead, although TCP takes long to say so: those of this host are closed here. Where this
-host leads, the others' sessions hang on its old address: it tells them.
+The host's session reports the new address to the leader, whose state carries it to all hosts. Connections from the
+old address are dead, although TCP is slow to notice, so this host closes its own. If it is the leader, it also
+notifies the other hosts, whose sessions still use the old address.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ async def follow_own_address(
     wait_touched: Callable[[], Awaitable[None]],
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
-    """Calls `moved` with each new address until cancelled. `wait_touched` returns when one may have changed."""
+    """Calls `moved` with each new address until cancelled. `wait_touched` returns when it may have changed."""
     known, period_s = address(), POLL_INTERVAL_S
     while True:
         with trio.move_on_at(beat.due(period_s)) as untouched:
@@ -48,7 +48,7 @@ async def follow_own_address(
 
 
 async def tell_hosts(peers: Peers, nodes: Iterable[objects.Node], address: str, api_port: int) -> None:
-    """Has every host hold its session with this leader at its new address. One that is not reached finds it later."""
+    """Tells every host to reconnect to this leader at its new address. Unreachable hosts find it later."""
     limit = trio.CapacityLimiter(TOLD_AT_ONCE_MAX)
     request = LeaderMovedRequest(address=address, api_port=api_port)
 

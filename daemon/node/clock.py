@@ -1,4 +1,4 @@
-"""Time that passes only while this process gets to run, for judging the silence of others."""
+"""Provides a clock that advances only while this process runs, for timing out silent hosts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proto.process import beat, clock
 logger = logging.getLogger(__name__)
 
 TICK_S = 1.0
-GAP_TICKS_MAX = 1.2  # between two readings; if it is longer, this process has slept
+GAP_TICKS_MAX = 1.2  # between two readings; a longer gap means that this process was stalled
 SLEPT_TICKS = 0.5  # what such a gap counts for
 LATE_S_MIN = 0.25  # for a tick to count as late
 LATE_TICKS_MIN = 2  # in a row, before this process is behind
@@ -20,25 +20,26 @@ PUNCTUAL_TICKS_MIN = 2  # in a row, before it has caught up
 
 
 class ProcessClock:
-    """Seconds, from no particular start. Without a processor for some seconds a leader hears nobody; counted as
-    theirs, that silence would take down every host at once, and their tasks with them.
+    """Counts seconds from an arbitrary start, leaving out the time in which this process is stalled.
 
-    The same holds for a process that runs, but is `behind` with its work. Time stands still then, until `pause_left_s`
-    is used up; each second of keeping up gives one back."""
+    A leader that gets no CPU hears no heartbeats. Blaming the hosts for that would take all of them down at once,
+    with their tasks. The same holds for a process that runs but is `behind` with its work: the clock then pauses
+    until `pause_left_s` is used up, and each second of keeping up restores one second.
+    """
 
     def __init__(
         self, read: Callable[[], float] = clock.monotonic_s, tick_s: float = TICK_S, pause_s_max: float = 0.0
     ) -> None:
-        """`tick_s` is at most a third of the shortest silence that is judged."""
+        """`tick_s` must be at most a third of the shortest timeout that this clock measures."""
         self.behind = False
         self.pause_left_s = self._pause_s_max = pause_s_max
         self._read = read
         self._tick_s = tick_s
         self._read_s = self._passed_s = read()
-        self._contrary_ticks = 0  # in a row, that speak against `behind`
+        self._contrary_ticks = 0  # consecutive ticks that contradict `behind`
 
     def now(self) -> float:
-        """Each reading shows that this process runs."""
+        """Returns the time. Each reading also counts as proof that this process is running."""
         before_s, self._read_s = self._read_s, self._read()
         gap_s = self._read_s - before_s
         if not self.behind or not self.pause_left_s:
@@ -47,7 +48,7 @@ class ProcessClock:
         return self._passed_s
 
     def tick(self, late_s: float) -> None:
-        """A timer has fired so much after its time."""
+        """Records that a timer fired `late_s` seconds late."""
         self.now()
         self._contrary_ticks = self._contrary_ticks + 1 if (late_s >= LATE_S_MIN) != self.behind else 0
         if self._contrary_ticks >= (PUNCTUAL_TICKS_MIN if self.behind else LATE_TICKS_MIN):

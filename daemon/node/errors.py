@@ -1,4 +1,4 @@
-"""The one way in which a request is refused: a kind for programs, a sentence for people."""
+"""Defines how requests are refused: with a kind for programs and a message for people."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from spec.problems import Path
 
 
 class Kind(enum.Enum):
-    """Why a request was refused; `daemon/node/rpc/errors.py` maps each to a gRPC status."""
+    """Classifies why a request was refused. daemon/node/rpc/errors.py maps each kind to a gRPC status."""
 
     INVALID = "invalid"  # the request itself is wrong
     NOT_FOUND = "not found"
     CONFLICT = "conflict"  # a name, port or address is taken, or something changed meanwhile
-    NOT_POSSIBLE = "not possible"  # right, but not in the state that the cluster is in
-    DENIED = "denied"  # who asks may not
+    NOT_POSSIBLE = "not possible"  # valid, but not in the cluster's current state
+    DENIED = "denied"  # the caller lacks permission
     UNAVAILABLE = "unavailable"  # no majority, no leader, or a host does not answer: try again
     EXHAUSTED = "exhausted"  # a pool, a disk or a quota is full
 
 
 class Refused(Exception):
-    """A request that changed nothing; `message` says what was asked, what is wrong and what to do."""
+    """The request was refused and changed nothing. `message` says what was asked, what is wrong and what to do."""
 
     def __init__(self, message: str, kind: Kind = Kind.INVALID, code: str = "") -> None:
-        """`code`: where a program has to tell this refusal from others of its kind."""
+        """`code` lets a program distinguish this refusal from others of the same kind."""
         super().__init__(message)
         self.message = message
         self.kind = kind
@@ -35,7 +35,7 @@ class Refused(Exception):
 
 @contextlib.contextmanager
 def about(path: Path) -> Iterator[None]:
-    """Gives a path to the refusals in the block that have none."""
+    """Attaches `path` to any refusal raised in the block that has no path yet."""
     try:
         yield
     except Refused as refused:
@@ -44,7 +44,7 @@ def about(path: Path) -> Iterator[None]:
 
 
 class NotLeading(Refused):
-    """This host does not lead, or no majority confirms that it does: the next leader may be asked instead."""
+    """This host is not the leader, or no majority confirms that it is. The caller may retry at the next leader."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, Kind.UNAVAILABLE)

@@ -30,10 +30,10 @@ STATUS_S_MAX = 10.0  # until the status of the response has arrived
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """`headers` have their names in lower case. `ca_pem` is trusted instead of the host's certificate authorities.
+    """Describes an HTTP request. Header names are in lower case. `ca_pem` replaces the host's trusted CAs.
 
-    With a `guard`, the request goes to the addresses that the guard allows. With `use_proxy`, it goes through the proxy
-    that the daemon's environment names; with both, only if no direct connection can be made.
+    With a `guard`, the request goes to the addresses that the guard allows. With `use_proxy`, it goes through the
+    proxy that the daemon's environment names; with both, only if no direct connection can be made.
     """
 
     url: str = field(repr=False)

@@ -1,4 +1,4 @@
-"""Random identifiers of objects and requests."""
+"""Generates random identifiers for objects and requests."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ LENGTH = 26  # 130 bits
 
 
 def new_id() -> str:
-    """A fresh id of 26 characters; unguessable, and unique without asking anybody."""
+    """Returns a new id of 26 characters, which is unguessable and unique without coordination."""
     return "".join(ALPHABET[byte & 31] for byte in secrets.token_bytes(LENGTH))
 
 
 def id_of(request_id: str) -> str:
-    """The id of what a request makes: the same when it is repeated."""
+    """Derives the id of the object that a request creates, so that a retry gets the same id."""
     digest = hashlib.sha256(request_id.encode()).digest()
     return "".join(ALPHABET[byte & 31] for byte in digest[:LENGTH])
 
 
 def is_id(text: str) -> bool:
-    """Whether `new_id` may have made it."""
+    """Returns whether `text` has the format of `new_id`."""
     return len(text) == LENGTH and set(text) <= set(ALPHABET)

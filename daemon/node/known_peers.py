@@ -1,8 +1,7 @@
-"""Tells consensus where every host that may vote is, as the store says; those that were removed are refused.
+"""Gives Raft the addresses of all hosts with the voter role, from the store. Removed hosts are refused.
 
-What this host's session with the leader says counts as well: where the cluster was restored from a backup,
-this member's own store does not know the new leader, and would refuse the connection that brings it the
-new state.
+Nodes from this host's session with the leader count too. After a restore from a backup, the local store does not
+know the new leader, and the connection that brings the new state would otherwise be refused.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ NODES = kind_of_message(objects.Node).table
 
 
 def peer_of(node: objects.Node) -> Peer:
-    """Where a node's part in consensus listens."""
+    """Returns the node as a Raft peer."""
     return Peer(node.meta.id, node.address, node.raft_port)
 
 
 def may_vote(store: Store) -> dict[str, Peer]:
-    """Node id -> place of every node of role voter."""
+    """Returns the Raft peers of all nodes with the voter role, by node id."""
     return {node.meta.id: peer_of(node) for node in store.table(objects.Node).where(has_voter_role) if node.address}
 
 
@@ -43,7 +42,7 @@ async def sync_raft_peers(member: Member) -> None:
 
 
 def believe_session(member: Member, nodes: Iterable[objects.Node]) -> None:
-    """The nodes as the leader of this host's session says they are; only while consensus has no leader here."""
+    """Updates Raft's peers with the `nodes` from the leader session, but only while Raft has no quorum here."""
     if member.status().quorum:
         return
     own = may_vote(member.store)

@@ -1,6 +1,6 @@
-"""Counters, gauges and histograms with bounded sets of labels, and their text form.
+"""Implements counters, gauges and histograms with a bounded number of label sets.
 
-Text: Prometheus exposition format 0.0.4 (https://prometheus.io/docs/instrumenting/exposition_formats/).
+The output is Prometheus text format 0.0.4 (https://prometheus.io/docs/instrumenting/exposition_formats/).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import trio
 
-# Of one metric that a Registry keeps, with room for several of each of 5,000 hosts. Further ones are counted together
+# The limit per metric, enough for several label sets for each of 5,000 hosts. Further ones are counted together
 # under OTHER, and left out of a gauge.
 LABEL_SETS_MAX = 32_768
 LINES_AT_ONCE_MAX = 1_000  # are written before the event loop gets a turn
@@ -24,7 +24,7 @@ Labels = tuple[str, ...]
 
 
 class Owner(NamedTuple):
-    """Whose viewers see a sample. Without a tenant, only those of the whole cluster do."""
+    """Names the tenant and app whose viewers see a sample. Without a tenant, only cluster-wide viewers do."""
 
     tenant: str = ""
     app: str = ""
@@ -34,7 +34,7 @@ Visible = Callable[[Owner], bool]
 
 
 class Sample(NamedTuple):
-    """One line: what is behind the metric's name, label pairs, value."""
+    """Holds one line of output. `suffix` is appended to the metric's name."""
 
     labels: Mapping[str, str]
     value: float
@@ -44,7 +44,7 @@ class Sample(NamedTuple):
 
 @dataclass(frozen=True)
 class Family:
-    """A metric with all its samples."""
+    """Holds a metric with all its samples."""
 
     name: str
     kind: str  # "counter", "gauge", "histogram"
@@ -56,13 +56,13 @@ Collector = Callable[[], Iterable[Family]]
 
 
 def family(name: str, help: str, samples: Sequence[Sample]) -> Family:
-    """A counter if its name ends in _total, else a gauge."""
+    """Returns a counter if `name` ends in _total, else a gauge."""
     return Family(name, "counter" if name.endswith("_total") else "gauge", help, samples)
 
 
 @dataclass
 class Metric:
-    """Values by label values, in the order of `labels`; made by a `Registry`."""
+    """Stores a counter or gauge by label values, in the order of `labels`. A `Registry` creates it."""
 
     name: str
     kind: str
@@ -71,7 +71,7 @@ class Metric:
     _values: dict[Labels, float] = field(default_factory=dict)
 
     def add(self, *values: str, amount: float = 1.0) -> None:
-        """Counts up; one value for each label."""
+        """Adds `amount`. `values` has one value for each label."""
         key = self._key(values)
         self._values[key] = self._values.get(key, 0.0) + amount
 
@@ -95,7 +95,7 @@ class Metric:
 
 @dataclass
 class Histogram:
-    """Counts of observations up to each of `buckets`."""
+    """Counts the observations up to each bound in `buckets`."""
 
     name: str
     help: str
@@ -123,7 +123,7 @@ class Histogram:
 
 
 class Registry:
-    """All metrics of one daemon."""
+    """Holds all metrics of one daemon."""
 
     def __init__(self) -> None:
         self._collectors: list[Collector] = []
@@ -131,7 +131,7 @@ class Registry:
         self._names: set[str] = set()
 
     def counter(self, name: str, help: str, labels: Sequence[str] = ()) -> Metric:
-        """`name` ends in _total."""
+        """Registers a counter, whose `name` must end in _total."""
         return self._metric(Metric(name, "counter", help, labels))
 
     def gauge(self, name: str, help: str, labels: Sequence[str] = ()) -> Metric:
@@ -146,11 +146,11 @@ class Registry:
         return made
 
     def collect(self, collector: Collector) -> None:
-        """`collector` is asked for its families whenever the text is made: for values that are elsewhere anyway."""
+        """Registers a collector that is called at each scrape, for values that are kept elsewhere."""
         self._collectors.append(collector)
 
     def before_reading(self, refresh: Callable[[], Awaitable[None]]) -> None:
-        """For a collector whose values take a thread, or too long for one turn of the event loop."""
+        """Registers `refresh` to run before each scrape, for values too slow to collect on the event loop."""
         self._refreshers.append(refresh)
 
     async def read(self, visible: Visible = lambda _: True) -> str:
@@ -164,7 +164,7 @@ class Registry:
         return "".join(lines)
 
     def text(self) -> str:
-        """Without refreshing anything."""
+        """Returns all metrics as text, without refreshing them."""
         return "".join(self._lines(lambda _: True))
 
     def _lines(self, visible: Visible) -> Iterator[str]:

@@ -11,9 +11,9 @@ from collections.abc import Callable
 import certifi
 import trio
 
-ADDRESSES_MAX = 3  # of one name that are tried
+ADDRESSES_MAX = 3  # tried per name
 CONNECT_S_MAX = 3.0  # for each but the last
-Guard = Callable[[str], str]  # why an address gets nothing, or ""
+Guard = Callable[[str], str]  # returns why an address is refused, or ""
 
 
 class AddressRefused(Exception):
@@ -21,9 +21,10 @@ class AddressRefused(Exception):
 
 
 async def addresses_of(host: str, port: int, refused: Guard) -> list[str]:
-    """Those to try, in order. Connect to these, since the name may stand for another one a moment later.
+    """Returns the allowed addresses to try, in order. Raises AddressRefused, OSError.
 
-    Raises AddressRefused, OSError."""
+    Connect to these rather than to the name, which may resolve differently a moment later.
+    """
     # Not one of the daemon's shared threads, which name servers that never answer would use up.
     resolve = functools.partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     found = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
@@ -40,9 +41,7 @@ def is_public(address: str) -> bool:
 
 @functools.lru_cache(maxsize=32)
 def trust(ca_pem: str) -> ssl.SSLContext:
-    """Only these certificate authorities; without any, those of the host and the well-known ones. Blocking.
-
-    Raises OSError."""
+    """Returns a TLS context that trusts only `ca_pem`, or else the host's and public CAs. Blocks. Raises OSError."""
     if ca_pem:
         return ssl.create_default_context(cadata=ca_pem.encode("ascii", "ignore").decode())
     context = ssl.create_default_context()

@@ -1,4 +1,4 @@
-"""A failure of the runtime as an answer to who asked."""
+"""Converts failures of the container runtime to refusals."""
 
 from __future__ import annotations
 
@@ -14,6 +14,6 @@ _KINDS: dict[type[RuntimeFailure], Kind] = {
 
 
 def refused(error: RuntimeFailure) -> Refused:
-    """With the kind of what went wrong; never UNAVAILABLE, which means that the cluster does not answer."""
+    """Returns a refusal of the matching kind; never UNAVAILABLE, which means that the cluster does not answer."""
     kinds = (kind for failure, kind in _KINDS.items() if isinstance(error, failure))
     return Refused(str(error), next(kinds, Kind.NOT_POSSIBLE))

@@ -1,4 +1,4 @@
-"""`fairwayd --clean`: ends the tasks of a host without a running daemon, and takes its network away.
+"""Implements `fairwayd --clean`, which stops the tasks and removes the network of a host whose daemon is stopped.
 
 State and data stay, so that a daemon that starts again finds its cluster.
 """
@@ -29,7 +29,7 @@ GRACE_MS = 10_000
 
 
 async def clean(config: Config) -> None:
-    """Raises Refused while a daemon runs; NetworkError where something of the network stays."""
+    """Cleans up the host. Raises Refused while a daemon runs, and NetworkError if part of the network remains."""
     with only_daemon(config.host.run_folder):
         async with trio.open_nursery() as nursery:
             runtime = Runtime(runtime_settings(config), DescriptorStore())
@@ -62,7 +62,7 @@ async def _end_containers(runtime: Runtime) -> None:
 
 
 def _unmount(run_folder: Path) -> None:
-    """What is mounted below the folder, as the memory that held secrets; the deepest first (proc_pid_mountinfo(5))."""
+    """Unmounts everything below the folder, such as the tmpfs for secrets, deepest first (proc_pid_mountinfo(5))."""
     prefix = f"{run_folder}/"
     places = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
     for place in sorted(filter(lambda each: each.startswith(prefix), places), key=len, reverse=True):

@@ -1,4 +1,4 @@
-"""Runs everything of a host for as long as it belongs to a cluster."""
+"""Runs all components of a host for as long as it belongs to a cluster."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ FIRST_LEADERSHIP_S_MAX = 30.0
 
 @dataclass(frozen=True)
 class Running:
-    """A host that has started, and its methods of the two services by name."""
+    """Holds a started host's components, and its Host and Control methods by name."""
 
     parts: Parts
     host_methods: Mapping[str, Callable[..., Any]]
@@ -51,7 +51,7 @@ class Running:
 
 
 class ClusterHost:
-    """One membership of this host in a cluster, from start or joining to stop or removal."""
+    """Runs one cluster membership of this host, from start or join until stop or removal."""
 
     def __init__(self, config: Config, identity: Identity, machine: Machine) -> None:
         self._config = config
@@ -66,8 +66,10 @@ class ClusterHost:
     async def run(
         self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
     ) -> bool:
-        """Runs until cancelled, or until the cluster has removed this host: then returns True, with all
-        tasks stopped. `first`: the transaction that begins a new cluster. Raises Refused, MemberFault."""
+        """Runs until cancelled. If the cluster removes this host, stops all tasks and returns True.
+
+        `first` is the transaction that bootstraps a new cluster. Raises Refused, MemberFault.
+        """
         identity = self._identity
         async with trio.open_nursery() as nursery:
             peers = self._machine.peers(self._tls)

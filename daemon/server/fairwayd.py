@@ -1,4 +1,4 @@
-"""The daemon: opens its socket, and runs a `ClusterHost` for as long as the host belongs to a cluster."""
+"""Opens the daemon's socket, and runs a `ClusterHost` for as long as the host belongs to a cluster."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ NOT_THERE_NOW = "fairwayd on this host is starting or stopping; nothing was chan
 
 
 class Fairwayd:
-    """One daemon; `run` serves until cancelled."""
+    """Represents one daemon. `run` serves until cancelled."""
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
@@ -56,20 +56,20 @@ class Fairwayd:
         self.earlier = EarlierState(config, machine.system.machine_id)
         self.lost_identity = LostIdentity(config, machine)
         self.copy_problem = ""  # the identity on disk is another host's, and is not used
-        self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
-        self._belongs = False  # to a cluster, by what is on disk
+        self._starting: trio.Event | None = None  # exists while starting from the files on disk; set when done
+        self._belongs = False  # to a cluster, according to the files on disk
         self._config = config
         self._machine = machine
-        self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the part that runs, by name
+        self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the running ClusterHost, by name
         self._nursery: trio.Nursery | None = None
         self._belonging: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
-        self._removal: trio.Event | None = None  # of the part that runs; set when it has heard that it is removed
+        self._removal: trio.Event | None = None  # set when the running ClusterHost learns of its removal
         self._portal: Portal | None = None
         self._local = LocalApi(config, self, machine)
         self._only: TextIO | None = None  # held for as long as this process lives
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Raises Refused where the socket or a port cannot be had, MemberFault."""
+        """Serves until cancelled. Raises Refused if the socket or a port is unavailable, and MemberFault."""
         clock.use(self._machine.clock)
         self._only = await trio.to_thread.run_sync(only_daemon, self._config.host.run_folder)
         await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
@@ -109,18 +109,20 @@ class Fairwayd:
 
     @property
     def leaving(self) -> bool:
-        """Whether this host has heard that it is removed, and has not yet cleaned up."""
+        """Returns whether this host has learned of its removal and is still cleaning up."""
         return self._removal is not None and self._removal.is_set()
 
     async def wait_left(self) -> None:
-        """Returns when this host's part in its cluster has ended."""
+        """Waits until this host's `ClusterHost` has ended."""
         if self._belonging is not None:
             await self._belonging[1].wait()
 
     async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
-        """Ends this host's part in its cluster, if it has one, runs `change` on what is on disk, and begins
-        again with what is there then. Containers go on. Raises what `change` raises, after beginning again.
-        Goes on to its end when the caller is cancelled: the host would be left without its part."""
+        """Stops the `ClusterHost`, if any, runs `change` on the files on disk, and starts again from them.
+
+        Containers keep running. An error from `change` is raised after the restart. The work finishes even if the
+        caller is cancelled, or the host would stay out of its cluster.
+        """
         assert self._nursery is not None
         results: list[Parts | Exception] = []
         done = trio.Event()
@@ -156,13 +158,13 @@ class Fairwayd:
         return parts
 
     async def wait_started(self) -> None:
-        """Returns when no part in a cluster is being started from what is on disk."""
+        """Waits until no `ClusterHost` is being started from the files on disk."""
         while self._starting is not None:
             await self._starting.wait()
 
     @contextlib.contextmanager
     def _start_under_way(self) -> Iterator[None]:
-        """Until its end the host has no part in a cluster, and yet is no new one."""
+        """Sets the phase to "starting", in which the host is neither a running member nor a new host."""
         self._starting = started = trio.Event()
         before, self.phase = self.phase, "starting"
         try:
@@ -174,11 +176,11 @@ class Fairwayd:
             started.set()
 
     def consensus_stalled_s(self) -> float:
-        """For the watchdog."""
+        """Returns how long Raft has been stalled, for the watchdog."""
         return self.parts.voter.member.stalled_s() if self.parts is not None and self.parts.voter is not None else 0.0
 
     async def hand_over(self) -> None:
-        """Before a stop: the cluster is told, and another voter leads without an election; in bounded time."""
+        """Announces the shutdown and transfers leadership to another voter, in bounded time."""
         if self.parts is not None:
             await announce_shutdown(self.parts, self.life)
         if self.parts is not None and self.parts.voter is not None:
@@ -237,7 +239,7 @@ class Fairwayd:
                     self.parts = None
 
     def _leave(self, identity: Identity) -> None:
-        """Forgets the cluster that removed this host; its raft state is kept once, for a person."""
+        """Forgets the cluster that removed this host. The last Raft state is kept for inspection."""
         self._belongs = False
         self.earlier.note_left(identity.membership.cluster_name)
         identity.forget()
@@ -251,11 +253,11 @@ class Fairwayd:
     # ---- who may call what ---------------------------------------------------------------------------
 
     def local_standing(self) -> Standing:
-        """For who calls through the Unix socket."""
+        """Returns the facts that authorize calls on the Unix socket."""
         return Standing(None, lambda _: None, votes=self.parts is None or self.parts.voter is not None)
 
     def standing(self) -> Standing:
-        """For who calls by the API port."""
+        """Returns the facts that authorize calls on the API port."""
         parts = self._require_parts()
         leads = parts.voter is not None and parts.voter.leadership.current is not None
         return Standing(
@@ -289,14 +291,14 @@ class Fairwayd:
         return await forwarder.redirect(method, caller, context, receive, send, request)
 
     def control_method(self, name: str) -> Callable[..., Any]:
-        """Raises Refused on a host that cannot lead."""
+        """Returns the Control method `name`. Raises Refused unless this host is a voter."""
         if self._require_parts().voter is None:
             raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
         return self._control[name]
 
 
 def keep_private(state_folder: Path) -> None:
-    """It holds environment variables and the data of all tasks. Raises Refused."""
+    """Makes the state folder private, since it holds the environment and data of all tasks. Raises Refused."""
     try:
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         state_folder.chmod(0o700)
@@ -305,8 +307,7 @@ def keep_private(state_folder: Path) -> None:
 
 
 def _known_node(parts: Parts, leads: bool, node_id: str) -> objects.Node | None:
-    """By the newest state at hand. The store of a host that could vote, but does not, may be old; with a fault it
-    is empty."""
+    """Looks up a node in the newest available state. A learner's store may be stale, and a faulty one is empty."""
     voter = parts.voter
     if voter is not None and (leads or not parts.link.connection.connected):
         status = voter.member.status()
@@ -316,7 +317,7 @@ def _known_node(parts: Parts, leads: bool, node_id: str) -> objects.Node | None:
 
 
 class _Control:
-    """The control API whose parts come and go with the membership."""
+    """Dispatches Control calls to the current handlers, which change with the cluster membership."""
 
     def __init__(self, daemon: Fairwayd) -> None:
         self._daemon = daemon

@@ -1,4 +1,4 @@
-"""Everything through which a daemon reaches the world. A simulated cluster gives each of its daemons another."""
+"""Provides all of a daemon's access to the outside world. A simulated cluster substitutes one per daemon."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from storage.volumes import LocalVolumes
 
 
 class Machine:
-    """The machine that this process runs on. Make one per process."""
+    """Represents the machine that this process runs on. Create one per process."""
 
     def __init__(self, config: Config) -> None:
         self.clock = Clock()
@@ -83,7 +83,7 @@ class Machine:
         return FloatingAddresses()
 
     def proxy(self, settings: ProxySettings) -> Proxy:
-        """Blocking. Raises StorageFailure, OSError."""
+        """Mounts the proxy's folder and returns the proxy. Blocks. Raises StorageFailure, OSError."""
         mount_memory(settings.folder, settings.user_id)
         return Proxy(settings)
 

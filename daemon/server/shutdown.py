@@ -1,4 +1,4 @@
-"""What a daemon does for its cluster between SIGTERM and its end."""
+"""Announces a daemon's shutdown to its cluster, between SIGTERM and exit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ AFTER_DRAIN_S_MAX = 20  # as TimeoutStopSec= of the unit
 
 
 async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
-    """In bounded time."""
+    """Reports the stop to the leader and waits for a drain if one is due, in bounded time."""
     view, drain_ms_max = parts.agent.view, parts.config.host.shutdown_drain_ms_max
     stop = DaemonLife.STOP_DAEMON
     if await parts.machine.system.shuts_down():
@@ -38,7 +38,7 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
 
 
 async def _wait_drained(parts: Parts, seconds_max: float) -> None:
-    """The leader drains it (daemon/leader/reports/shutdown.py)."""
+    """Waits until the leader has drained this host (daemon/leader/reports/shutdown.py)."""
     logger.info("this host shuts down: waiting up to %g s for its tasks to move", seconds_max)
     began_s = heard_s = trio.current_time()
     view = parts.agent.view

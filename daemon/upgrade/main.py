@@ -1,4 +1,4 @@
-"""The `fairway-upgrade-host` command: upgrades this host alone. It outlives the daemon that it restarts."""
+"""Implements `fairway-upgrade-host`, which upgrades only this host and outlives the daemon that it restarts."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def main() -> int:
 
 
 def _upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
-    """The name of the build that is current now."""
+    """Upgrades the host, and returns the name of the build that is now current."""
     running, before = service.last_started(), versions.current()
     if running is None and not arguments.no_restart:
         raise NotUpgraded("fairwayd was not started by its systemd unit, so nothing would start it again")

@@ -1,1 +1,1 @@
-"""The settings in fairwayd.toml: their keys, checks and reader, and what they mean for the parts."""
+"""Defines, reads and validates fairwayd.toml, and derives each component's settings from it."""

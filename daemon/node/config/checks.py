@@ -1,4 +1,4 @@
-"""What the values of the configuration may be: each check returns what is wrong with a value, in words."""
+"""Validates configuration values. Each check returns an error message, or None for a valid value."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
 
-# A sockaddr_un holds 108 bytes, the last one is the end mark (unix(7)).
+# A sockaddr_un holds 108 bytes, including the terminating NUL (unix(7)).
 SOCKET_PATH_BYTES_MAX = 107
 RANGES_MAX = 1_000
 POOLS_MAX = 256
@@ -28,7 +28,7 @@ def _as_metadata(function: Callable[[Any], str | None]) -> Mapping[str, Callable
 
 
 def address_error(text: str) -> str | None:
-    """None where `text` is an IP address."""
+    """Returns an error message unless `text` is an IP address."""
     try:
         parse_address(text)
     except ValueError:
@@ -37,7 +37,7 @@ def address_error(text: str) -> str | None:
 
 
 def unicast_address_error(text: str) -> str | None:
-    """None where `text` is an IP address that another host could send to."""
+    """Returns an error message unless `text` is an IP address that another host could send to."""
     error = address_error(text)
     if error is not None:
         return error
@@ -61,7 +61,7 @@ def public_address_error(text: str) -> str | None:
 
 
 def between(least: int, most: int) -> Mapping[str, Callable[[Any], str | None]]:
-    """A whole number from `least` to `most`, both included."""
+    """Returns a check for an integer from `least` to `most`, inclusive."""
 
     def check(value: int) -> str | None:
         return None if least <= value <= most else f"{value} is not between {least} and {most}"
@@ -118,7 +118,7 @@ def _runtimes(values: tuple[str, ...]) -> str | None:
 
 
 def labels_in(texts: tuple[str, ...]) -> dict[str, str]:
-    """Of texts that read NAME=VALUE."""
+    """Parses NAME=VALUE strings into labels."""
     return {name: value for name, _, value in (text.partition("=") for text in texts)}
 
 

@@ -1,4 +1,4 @@
-"""Reads fairwayd.toml into the classes of sections.py, strictly, and says where in the file it is wrong."""
+"""Parses fairwayd.toml strictly into the classes of sections.py, and reports errors with their line."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _WORDS = {str: "text in quotes", int: "a whole number", bool: "true or false", P
 
 
 def load(path: Path | None = None) -> Config:
-    """Reads `path`; without one the default file, and where that does not exist all defaults.
+    """Reads `path`, or else the default file. Returns the defaults if the default file does not exist.
 
-    Raises ConfigError: a named file that is missing, no TOML, unknown tables or keys, wrong types or ranges.
+    Raises ConfigError if `path` is missing, or for invalid TOML, unknown tables or keys, and wrong types or ranges.
     """
     chosen = path if path is not None else DEFAULT_PATH
     try:
@@ -119,7 +119,7 @@ class _Reader:
         if not all(names) or len(set(names)) < len(names):
             self._fail("timing.zones", "", "each [[timing.zones]] needs the name of another zone")
         for zone in timing.zones:
-            if zone.host_down_ms < timing.host_down_ms:  # hosts give up floating addresses by that one
+            if zone.host_down_ms < timing.host_down_ms:  # hosts release floating addresses after the latter
                 self._fail("timing.zones", "", f"host_down_ms of zone {zone.name} must be at least that in [timing]")
         if timing.raft_election_ms_min < 4 * timing.raft_heartbeat_ms:
             self._fail("timing", "raft_election_ms_min", "raft_election_ms_min must be at least 4 raft_heartbeat_ms")
@@ -155,8 +155,10 @@ class _Reader:
         raise ConfigError(f"{where}: {message}")
 
     def _line_of(self, table: str, key: str) -> int | None:
-        """The line that sets `key` of `table`, else the table's header, else None. A scan is enough: it only
-        decorates messages about a document that the TOML parser has understood."""
+        """Returns the number of the line that sets `key` in `table`, else that of the table's header, else None.
+
+        A simple scan is enough: the result only decorates messages about a document that has been parsed already.
+        """
         current, header = "", None
         for number, line in enumerate(self._lines, 1):
             heading = re.match(r"\s*\[+\s*([^\]\s]+)\s*\]+", line)

@@ -40,7 +40,7 @@ def sample() -> str:
 
 
 def _settings(table: str) -> Iterator[tuple[str, str, str]]:
-    """Key, default in TOML, and description."""
+    """Yields the key, the default as TOML, and the description of each setting in `table`."""
     for field in dataclasses.fields(getattr(Config(), table)):
         yield field.name, json.dumps(field.default, default=str), field.metadata[ABOUT]
 

@@ -1,4 +1,4 @@
-"""The daemon's settings: a TOML file in, frozen dataclasses out; anything unknown is refused by name."""
+"""Defines the tables and keys of fairwayd.toml as frozen dataclasses."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ T = TypeVar("T")
 
 
 def _setting(default: T, rule: Mapping[str, object], about: str) -> T:
-    """The manual and the sample file follow from these: python -m daemon.node.config.reference."""
+    """Declares a setting. `python -m daemon.node.config.reference` generates the manual and sample file from these."""
     return field(default=default, metadata={**rule, ABOUT: about})
 
 
 class ConfigError(ValueError):
-    """The file cannot be used; the message names file, line (where there is one), key and remedy."""
+    """The file is unusable. The message names the file, the line if known, the key and the fix."""
 
 
 @dataclass(frozen=True)
@@ -343,7 +343,7 @@ class GarbageConfig:
 
 @dataclass(frozen=True)
 class Config:
-    """Everything that a person can set; the defaults suit a host of its own."""
+    """Holds all settings. The defaults suit a dedicated host."""
 
     host: HostConfig = HostConfig()
     api: ApiConfig = ApiConfig()
@@ -363,10 +363,10 @@ class Config:
 
     @property
     def socket_path(self) -> Path:
-        """The local API's Unix socket."""
+        """Returns the path of the local API's Unix socket."""
         return self.host.run_folder / "fairwayd.sock"
 
     @property
     def identity_folder(self) -> Path:
-        """Keys and certificates of this host (daemon/node/identity/identity.py)."""
+        """Returns the folder of this host's keys and certificates (daemon/node/identity/identity.py)."""
         return self.host.state_folder / "identity"

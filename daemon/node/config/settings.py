@@ -1,4 +1,4 @@
-"""From the daemon's configuration to the settings of its parts."""
+"""Derives the settings of the daemon's components from its configuration."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from runtime.model import RuntimeSettings
 
 
 def raft_settings(config: Config, identity: Identity, bootstrap: bool, address: str) -> RaftSettings:
-    """`bootstrap`: this host begins a new cluster. `address`: by which the others reach it now."""
+    """Returns the Raft settings. `bootstrap` starts a new cluster; `address` is this host's current address."""
     return RaftSettings(
         state_folder=config.host.state_folder / "raft",
         node_id=identity.node_id,
@@ -31,7 +31,7 @@ def raft_settings(config: Config, identity: Identity, bootstrap: bool, address: 
 
 
 def runtime_settings(config: Config) -> RuntimeSettings:
-    """Where containerd and the runtime's files are."""
+    """Returns the settings of the container runtime."""
     return RuntimeSettings(
         socket=config.containerd.socket,
         runc_root=config.containerd.runc_root,
@@ -51,7 +51,7 @@ def runtime_settings(config: Config) -> RuntimeSettings:
 
 
 def proxy_settings(config: Config) -> ProxySettings:
-    """Its folder is beside the daemon's, which only root may enter."""
+    """Returns the proxy's settings. Its folder is outside the daemon's, which only root may enter."""
     proxy = config.proxy
     every = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as the settings say
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -67,6 +67,6 @@ def proxy_settings(config: Config) -> ProxySettings:
 
 
 def metrics_port(config: Config) -> int:
-    """0: none. A file from before there was such a port may have given its number to another, which keeps it."""
+    """Returns the metrics port, or 0 for none. An older file may use that number for another port, which wins."""
     port = config.metrics.port
     return 0 if port in (config.api.port, config.raft.port, config.join.port) else port

@@ -1,1 +1,1 @@
-"""What one host knows of itself and of its cluster."""
+"""Collects what a host knows about itself and its cluster."""

@@ -1,8 +1,8 @@
-"""What a host can be short of, or can have broken: when it is said, and what follows from it. Pure.
+"""Derives node conditions, such as memory or disk pressure, from readings, and defines their effects. Pure.
 
-A condition begins at one mark and ends at another one that is further away, so that a host at the edge does not say
-one thing and then the other. Pressure Stall Information (PSI: docs.kernel.org/accounting/psi.html) is the share of the
-time in which work waited; where the kernel has none of it, amounts alone decide.
+A condition has separate thresholds for starting and ending, so that a host near the limit does not flap. Pressure
+Stall Information (PSI: docs.kernel.org/accounting/psi.html) is the fraction of time that work spent waiting. On
+kernels without it, only the amounts in use decide.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PROXY, PROXY_MEMORY, FAILING_ROUTES = "proxy", "proxy memory", "failing routes"
 POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
 REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/node/host/updates.py
 
-# What keeps new tasks away: what such a host has, and what would end it.
+# Conditions that block new tasks, each with a description and a remedy.
 BARRING = {
     MEMORY: (
         "hardly any memory to spare",
@@ -35,22 +35,22 @@ BARRING = {
     CONTAINERD: ("a containerd that does not answer", "look at `systemctl status containerd` on {host}"),
     CLOCK: ("a clock that is wrong", "have chrony or systemd-timesyncd set the clock of {host}"),
 }
-# Of these, tasks are better off elsewhere as well.
+# Conditions that also call for moving running tasks away.
 LEAVING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD})
 
 MEMORY_FRACTION, MEMORY_FRACTION_ENDS = 0.04, 0.07  # available
-MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # of a minute, all work at once
-CPU_STALLED, CPU_STALLED_ENDS = 0.90, 0.75  # of five minutes, some work
+MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # PSI "full", over a minute
+CPU_STALLED, CPU_STALLED_ENDS = 0.90, 0.75  # PSI "some", over five minutes
 DISK_FRACTION, DISK_FRACTION_ENDS = 0.04, 0.07  # free; inodes likewise
 PIDS_FRACTION, PIDS_FRACTION_ENDS = 0.90, 0.80  # used
 STEADY_FRACTION = 0.25  # of memory, disks and processes is free
-CONTAINERD_SILENT_S = 10.0  # it is started anew in less
+CONTAINERD_SILENT_S = 10.0  # longer than a restart takes
 CLOCK_SKEW_MS, CLOCK_SKEW_ENDS_MS = 5_000, 3_000
 
 
 @dataclass(frozen=True)
 class FileSystem:
-    """`where`: what fairwayd has there, in words. Fractions are of what is free. `error`: of a write that failed."""
+    """Describes a file system. `where` names it in messages; `error` is that of a failed write."""
 
     where: str
     free: float = 1.0
@@ -61,7 +61,7 @@ class FileSystem:
 
 @dataclass(frozen=True)
 class Readings:
-    """Of one look at a host; what could not be read has its default, which is no condition."""
+    """Holds one poll of a host. Unreadable values keep their defaults, which trigger no condition."""
 
     memory_available: float = 1.0
     memory_stalled: float = 0.0
@@ -73,7 +73,7 @@ class Readings:
 
 
 def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCondition]:
-    """What is wrong now, at most one of a kind. `holding`: the kinds that held at the look before."""
+    """Returns the current conditions, at most one per kind. `holding` has the kinds found by the previous poll."""
 
     def beyond(kind: str, value: float, begins: float, ends: float) -> bool:
         return value >= (ends if kind in holding else begins)
@@ -105,7 +105,7 @@ def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCond
 
 
 def is_clean(readings: Readings) -> bool:
-    """Whether every reading is far from its mark, so that the next look can wait."""
+    """Returns whether every reading is far from its threshold, so that the next poll can wait."""
     systems = readings.file_systems
     return (
         not conditions_of(readings, ())
@@ -117,7 +117,7 @@ def is_clean(readings: Readings) -> bool:
 
 
 def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[NodeCondition]:
-    """They keep only volumes away, not other tasks."""
+    """Returns the conditions of pools and CSI drivers. They block only new volumes, not other tasks."""
     found = {
         POOL_FAILING: [f"pool {each.name}: {each.problem}" for each in pools if each.problem],
         POOL_FULL: [f"the disk of pool {each.name} is full" for each in pools if not (each.free_bytes or each.problem)],
@@ -127,7 +127,7 @@ def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[
 
 
 def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list[NodeCondition]:
-    """The host's clock is so far ahead of the leader's (below zero: behind), give or take `uncertain_ms`."""
+    """Returns the skew condition, if any, of a clock that is `ahead_ms` ± `uncertain_ms` ahead of the leader's."""
     least_ms = abs(ahead_ms) - uncertain_ms
     if least_ms < (CLOCK_SKEW_ENDS_MS if holding else CLOCK_SKEW_MS):
         return []
@@ -136,10 +136,10 @@ def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list
 
 
 def barring(node: Node) -> list[str]:
-    """The kinds of its conditions that keep new tasks from the host."""
+    """Returns the kinds of the node's conditions that block new tasks."""
     return [each.kind for each in node.conditions if each.kind in BARRING]
 
 
 def left_since_unix_ms(node: Node) -> int | None:
-    """Since when the host has had a condition that tasks had better leave for; None: it has none."""
+    """Returns since when the node has had a condition that calls for moving its tasks away, or None."""
     return min((each.since_unix_ms for each in node.conditions if each.kind in LEAVING), default=None)

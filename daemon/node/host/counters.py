@@ -1,4 +1,4 @@
-"""The kernel's counters of the whole host: proc_stat(5), proc_meminfo(5), proc_net(5), and admin-guide/iostats.rst."""
+"""Reads host-wide kernel counters: proc_stat(5), proc_meminfo(5), proc_net(5) and admin-guide/iostats.rst."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SECTOR_BYTES = 512  # in these statistics, whatever the device's own are
 
 
 class DeviceCounters(NamedTuple):
-    """Of a block device."""
+    """Holds the I/O counters of a block device."""
 
     reads: int = 0
     read_bytes: int = 0
@@ -29,7 +29,7 @@ class DeviceCounters(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HostCounters:
-    """Totals since the boot, and what the host holds now."""
+    """Holds the host's totals since boot and its current usage."""
 
     cores: int
     cpu_s: Mapping[str, float]  # of all cores together, by CPU_MODES
@@ -51,7 +51,7 @@ class HostCounters:
 
 
 def read_host(config: Config) -> HostCounters:
-    """Blocking."""
+    """Reads the host's counters. Blocks."""
     stat = kernel_text("/proc/stat")
     ticks, per_s = stat.partition("\n")[0].split()[1:], os.sysconf("SC_CLK_TCK")
     memory = kernel_text("/proc/meminfo")
@@ -75,14 +75,16 @@ def read_host(config: Config) -> HostCounters:
 
 
 def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
-    """Without the loopback and the interfaces of containers, which come and go, and whose traffic that leaves the host
-    is counted on another interface too."""
+    """Yields the traffic of each interface, except loopback and those of containers.
+
+    Container interfaces come and go, and their external traffic is also counted on another interface.
+    """
     left_out = (own_prefix, "veth", "docker", "br-", "cali", "cni")
     return ((name, each) for name, each in interfaces_of(text) if name != "lo" and not name.startswith(left_out))
 
 
 def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tuple[str, DeviceCounters]]:
-    """Whole disks. Partitions, loop devices, RAID and the device mapper would count the same bytes again."""
+    """Yields the counters of whole disks. Partitions, loop, RAID and mapper devices would count bytes twice."""
     for words in map(str.split, text.splitlines()):
         if len(words) < 13 or words[2].startswith("loop"):
             continue
@@ -92,6 +94,6 @@ def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tupl
 
 
 def _after(text: str, start: str) -> int:
-    """The first number of the line with this start; 0 where there is none."""
+    """Returns the first number on the line that begins with `start`, or 0."""
     words = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
     return int(words[0]) if words and words[0].isdecimal() else 0

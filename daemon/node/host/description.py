@@ -1,4 +1,4 @@
-"""What this host is and what its tasks may reserve, as the cluster sees it."""
+"""Describes this host to the cluster, including the resources that tasks may reserve."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from proto import objects_pb2 as objects
 from proto.rules.levels import FEATURE_LEVEL
 from runtime.containerd.runtimes import installed
 
-MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd, which are no tasks
+MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd
 MEMORY_RESERVE_FRACTION = 1 / 20
 
 _ROOT = Path("/")
 _OS_RELEASE_FILES = ("etc/os-release", "usr/lib/os-release")  # os-release(5): in this order
-# uname's words to GOARCH's, which the OCI image specification uses.
+# Maps uname's names to GOARCH's, which the OCI image specification uses.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 
 
 def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription:
-    """The description now. [resources] of the configuration overrides what the host has.
+    """Returns the host's current description. [resources] in the configuration overrides the detected capacity.
 
-    `root` is where /proc, /sys and /etc are looked for. What cannot be read is left empty (or 0).
+    /proc, /sys and /etc are read below `root`. Unreadable values are left empty or 0.
     """
     cpu_millis, memory_bytes = capacity(config, len(os.sched_getaffinity(0)) * 1000, reservable_memory_bytes(root))
     return objects.NodeDescription(
@@ -49,7 +49,7 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
 
 
 def own_permissions(config: Config) -> objects.HostPermissions:
-    """What tasks may ask of this host by its configuration."""
+    """Returns the host access that the configuration grants to tasks."""
     return objects.HostPermissions(
         mounts=config.storage.allowed_bind_mounts,
         devices=config.resources.allowed_devices,
@@ -58,7 +58,7 @@ def own_permissions(config: Config) -> objects.HostPermissions:
 
 
 def capacity(config: Config, cpu_millis: int, memory_bytes: int) -> tuple[int, int]:
-    """The CPU and memory that tasks may reserve on a host that has so much."""
+    """Returns the CPU and memory that tasks may reserve, given the detected amounts."""
     resources = config.resources
     return (
         (resources.cpu_millis or cpu_millis) * resources.cpu_percent // 100,
@@ -67,12 +67,12 @@ def capacity(config: Config, cpu_millis: int, memory_bytes: int) -> tuple[int, i
 
 
 def architecture(machine: str) -> str:
-    """uname's machine in OCI words; what is not known stays as it is."""
+    """Converts uname's machine to the OCI architecture name. Unknown names are returned unchanged."""
     return _ARCHITECTURES.get(machine, machine)
 
 
 def operating_system(root: Path = _ROOT) -> str:
-    """PRETTY_NAME of os-release(5), else "Linux"."""
+    """Returns PRETTY_NAME from os-release(5), or "Linux"."""
     for name in _OS_RELEASE_FILES:
         try:
             lines = (root / name).read_text(errors="replace").splitlines()
@@ -86,7 +86,7 @@ def operating_system(root: Path = _ROOT) -> str:
 
 
 def reservable_memory_bytes(root: Path = _ROOT) -> int:
-    """MemTotal of proc_meminfo(5) less a twentieth, at most 256 MiB, for what is no task; 0 if unknown."""
+    """Returns MemTotal of proc_meminfo(5) minus a system reserve of 5%, at most 256 MiB. Returns 0 if unknown."""
     try:
         lines = (root / "proc/meminfo").read_text().splitlines()
     except OSError:
@@ -100,8 +100,10 @@ def reservable_memory_bytes(root: Path = _ROOT) -> int:
 
 
 def cgroup_version(root: Path = _ROOT) -> str:
-    """ "v2" where the one hierarchy at /sys/fs/cgroup has controllers (cgroups(7)), else "v1": also where a
-    v2 hierarchy without controllers stands beside v1."""
+    """Returns "v2" if the unified hierarchy at /sys/fs/cgroup has controllers (cgroups(7)), else "v1".
+
+    A hybrid host, with a v2 hierarchy without controllers beside v1, counts as "v1".
+    """
     try:
         controllers = (root / "sys/fs/cgroup/cgroup.controllers").read_text()
     except OSError:
@@ -111,7 +113,7 @@ def cgroup_version(root: Path = _ROOT) -> str:
 
 @functools.cache
 def fairway_version() -> str:
-    """Of the installed distribution; "unknown" where it runs from a folder that was never installed."""
+    """Returns the installed distribution's version, or "unknown" when running from an uninstalled folder."""
     try:
         return importlib.metadata.version("fairway")
     except importlib.metadata.PackageNotFoundError:

@@ -1,4 +1,4 @@
-"""The ways in which a host learns where its cluster is: DNS, a program, and multicast DNS."""
+"""Finds a host's cluster through DNS, an external program or multicast DNS."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ OUTPUT_BYTES_MAX = 64 << 10
 
 
 class Discovery:
-    """Nothing is cached: each call asks again."""
+    """Looks up join addresses. Nothing is cached."""
 
     async def resolve(self, name: str) -> list[str]:
-        """All addresses of the name. Raises OSError."""
+        """Returns all addresses of `name`. Raises OSError."""
         try:
             found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except UnicodeError:
@@ -27,12 +27,14 @@ class Discovery:
         return [str(place[0]) for *_, place in found]
 
     async def run(self, argv: Sequence[str]) -> bytes:
-        """What the program prints. Raises OSError, and ValueError with words that follow its name."""
+        """Returns the program's output. Raises OSError, or ValueError with a message to put after its name."""
         return await output_of(argv, b"", OUTPUT_BYTES_MAX)
 
     async def ask_lan(self, address: str) -> list[tuple[str, int]]:
-        """The join ports of all clusters on the LAN of this host's `address`; if it is empty, on all its LANs. Raises
-        OSError where neither IPv4 nor IPv6 can be asked."""
+        """Returns the join ports of all clusters on the LAN of this host's `address`, or on all LANs if it is empty.
+
+        Raises OSError if no IP version can be queried.
+        """
         versions = [ipaddress.ip_address(address).version] if address else [4, 6]
         found: list[tuple[str, int]] = []
         errors: list[OSError] = []
@@ -52,7 +54,7 @@ class Discovery:
 
     @contextlib.asynccontextmanager
     async def announced(self, node_id: str, address: str, port: int) -> AsyncIterator[None]:
-        """Hosts on the LAN of `address` find this join port meanwhile. Raises OSError."""
+        """Announces this join port on the LAN of `address` while the block runs. Raises OSError."""
         responder = await trio.to_thread.run_sync(lambda: _mdns().announce(node_id, address, port))
         try:
             yield

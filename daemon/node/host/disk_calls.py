@@ -1,4 +1,4 @@
-"""Blocking calls to file systems that may hang, as NFS does without its server."""
+"""Runs blocking calls on file systems that may hang, as NFS does without its server."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ T = TypeVar("T")
 
 
 class DiskCalls:
-    """A call that hangs keeps its thread. No further one is made for its key until it returns, so that one disk can
-    neither take all threads nor delay each look at the others."""
+    """Runs at most one call per key while that call hangs and holds its thread.
+
+    One disk can therefore neither use up all threads nor delay every poll of the others.
+    """
 
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self._late: dict[Hashable, threading.Lock] = {}  # each is held until its call returns
 
     async def ask(self, key: Hashable, call: Callable[[], T]) -> T | None:
-        """None where it fails, or does not return in time."""
+        """Returns the result of `call`, or None if it fails or times out."""
         if key in self._late and self._late[key].locked():
             return None
         self._late.pop(key, None)

@@ -1,4 +1,4 @@
-"""Whether there is room on this host for images that no task here needs yet."""
+"""Decides whether this host has disk space to prefetch images that no local task needs yet."""
 
 from __future__ import annotations
 
@@ -11,20 +11,19 @@ UNPACKED_TIMES = 2  # an image takes about its size again when it is unpacked
 
 
 class Room:
-    """Every image of the cluster is fetched ahead, as long as that does not fill the disk."""
+    """Allows prefetching every image of the cluster as long as that does not fill the disk."""
 
     def __init__(
         self, high_percent: int, low_percent: int, statvfs: Callable[[Path], os.statvfs_result] = os.statvfs
     ) -> None:
-        self.folders: Sequence[Path] = ()  # where containerd keeps images, once it has said so
-        self.given_up: set[str] = set()  # digests that were removed here for want of space
+        self.folders: Sequence[Path] = ()  # where containerd keeps images, once it has reported that
+        self.given_up: set[str] = set()  # digests that were evicted here for lack of space
         self._high_percent = high_percent
         self._low_percent = low_percent
         self._statvfs = statvfs
 
     def has(self, digest: str, size_bytes: int, *more_folders: Path) -> bool:
-        """Whether an image may be fetched that nobody here waits for. What was given up comes back only where it would
-        not have to go again."""
+        """Returns whether an image may be prefetched. An evicted one must fit below the low watermark."""
         percent = self._low_percent if digest in self.given_up else self._high_percent
         for folder in (*self.folders, *more_folders):
             try:
@@ -38,12 +37,12 @@ class Room:
 
 
 def is_full(status: os.statvfs_result) -> bool:
-    """Whether the cluster's state on this file system has only its own reserve left (raft/reserve.py)."""
+    """Returns whether the cluster state on this file system has only its own reserve left (raft/reserve.py)."""
     return status.f_blocks > 0 and status.f_bfree * status.f_frsize < FULL_BYTES
 
 
 def used_and_whole_bytes(status: os.statvfs_result) -> tuple[int, int]:
-    """As df(1) counts: the whole is what is used, and what is free for programs without privileges."""
+    """Returns used and total bytes as df(1) counts them: the total is used plus free for unprivileged users."""
     used = (status.f_blocks - status.f_bfree) * status.f_frsize
     return used, used + status.f_bavail * status.f_frsize
 

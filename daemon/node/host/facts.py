@@ -1,4 +1,4 @@
-"""Looks at this host: disks, memory, tables, clock, names; blocking parts run in worker threads. No judgement."""
+"""Reads raw facts about this host: disks, memory, limits, clock and DNS. Run blocking calls in a thread."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ VERSION_SECONDS_MAX = 5.0
 UPSTREAMS_ASKED_MAX = 3
 _TIMEX_BYTES = 256
 _TIME_ERROR = 5
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # reported as disk pressure instead
 
 
 def disk_places(config: Config) -> list[tuple[Path, str]]:
-    """Where fairwayd and containerd write, and what."""
+    """Returns the folders that fairwayd and containerd write to, each with its purpose."""
     return [
         (config.host.state_folder, "state"),
         (config.storage.volumes_folder, "volumes"),
@@ -45,7 +45,7 @@ def disk_places(config: Config) -> list[tuple[Path, str]]:
 
 
 def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
-    """Their file systems, each once."""
+    """Returns the distinct file systems that hold `places`."""
     found: dict[int, Disk] = {}
     for path, what in places:
         try:
@@ -59,7 +59,7 @@ def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
 
 
 def containerd_error(config: Config) -> str:
-    """Why nothing answers at containerd's socket, on a host whose daemon does not use it yet; empty: it answers."""
+    """Returns why containerd's socket accepts no connection, or "". Used before the daemon has a runtime."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as unix:
             unix.settimeout(CONTAINERD_SECONDS_MAX)
@@ -70,7 +70,7 @@ def containerd_error(config: Config) -> str:
 
 
 def runtime_holes() -> list[Finding]:
-    """Of the programs that run containers here."""
+    """Returns the known vulnerabilities of the installed runc and containerd."""
     found = []
     for program in ("runc", "containerd"):
         path = shutil.which(program)
@@ -88,7 +88,7 @@ def _version_of(path: str, _changed_ns: int) -> str:
 
 
 def memory_bytes() -> tuple[int, int]:
-    """(available, in all) of proc_meminfo(5); 0 where it does not say."""
+    """Returns (available, total) from proc_meminfo(5), with 0 for a missing value."""
     values = {}
     for line in text_or_empty("/proc/meminfo").splitlines():
         words = line.split()
@@ -98,7 +98,7 @@ def memory_bytes() -> tuple[int, int]:
 
 
 def descriptors() -> tuple[int, int, int, int]:
-    """(own, own limit, the system's, the system's limit)."""
+    """Returns file descriptor counts: (this process's, its limit, the system's, the system's limit)."""
     try:
         own = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a Path for each of thousands would cost more
     except OSError:
@@ -110,8 +110,8 @@ def descriptors() -> tuple[int, int, int, int]:
 
 
 def clock_unsynchronised() -> bool:
-    """What the kernel says of its clock (adjtimex(2)); False where it does not say."""
-    buffer = ctypes.create_string_buffer(_TIMEX_BYTES)  # modes 0: only asks
+    """Returns whether the kernel reports an unsynchronised clock (adjtimex(2)), or False if unknown."""
+    buffer = ctypes.create_string_buffer(_TIMEX_BYTES)  # modes 0: read only
     try:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(buffer)
     except (OSError, AttributeError):
@@ -120,18 +120,18 @@ def clock_unsynchronised() -> bool:
 
 
 def forwarding() -> bool:
-    """Whether the kernel forwards IPv4 packets."""
+    """Returns whether the kernel forwards IPv4 packets."""
     return text_or_empty("/proc/sys/net/ipv4/ip_forward").strip() != "0"
 
 
 def process_memory_bytes() -> int:
-    """Resident memory of this process (proc_pid_statm(5))."""
+    """Returns the resident memory of this process (proc_pid_statm(5))."""
     words = text_or_empty("/proc/self/statm").split()
     return int(words[1]) * os.sysconf("SC_PAGE_SIZE") if len(words) > 1 else 0
 
 
 async def silent_upstreams(servers: Sequence[str]) -> list[str]:
-    """Those of the upstream name servers that do not answer a question in time."""
+    """Returns the upstream name servers that do not answer a query in time."""
     silent: list[str] = []
 
     async def ask(server: str) -> None:
@@ -145,7 +145,7 @@ async def silent_upstreams(servers: Sequence[str]) -> list[str]:
 
 
 def pressure() -> Readings:
-    """Of memory, CPU and processes."""
+    """Returns readings of memory, CPU and PID pressure."""
     available, total = memory_bytes()
     return Readings(
         memory_available=available / total if total else 1.0,
@@ -156,7 +156,7 @@ def pressure() -> Readings:
 
 
 def write_error(folder: Path) -> str:
-    """Why a small file cannot be written to disk there; empty: it can, or there is only no room."""
+    """Returns why a small file cannot be written to `folder`, or "" if it can or the disk is merely full."""
     try:
         with tempfile.TemporaryFile(dir=folder) as file:
             file.write(b"\0")
@@ -168,7 +168,7 @@ def write_error(folder: Path) -> str:
 
 
 def stalled(text: str, line: str, window: str) -> float:
-    """A share of the time, of a file of /proc/pressure; 0 where it does not say."""
+    """Parses the fraction of time stalled from a /proc/pressure file. Returns 0 if the value is missing."""
     for words in map(str.split, text.splitlines()):
         if words and words[0] == line:
             for each in words[1:]:
@@ -179,7 +179,7 @@ def stalled(text: str, line: str, window: str) -> float:
 
 
 def _threads_used() -> float:
-    """Of those that the kernel gives at most (proc_loadavg(5), proc_sys_kernel(5))."""
+    """Returns the fraction of the kernel's thread limit in use (proc_loadavg(5), proc_sys_kernel(5))."""
     total = text_or_empty("/proc/loadavg").split()
     limits = [
         int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text

@@ -1,4 +1,4 @@
-"""The ports that are taken on this host itself, with the names of the programs, as the cluster hears of them."""
+"""Reports the ports in use on this host to the cluster, with the programs that own them."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from net.neighbours.port_owners import Owner, owners
 from net.tasks.listeners import LISTENERS_MAX, Listener
 from proto import objects_pb2 as objects
 
-THE_KERNEL = "the kernel"  # as VXLAN and WireGuard
+THE_KERNEL = "the kernel"  # the owner of sockets such as VXLAN's and WireGuard's
 _EVERY = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
 
 
 class HostListeners:
-    """Remembers whose sockets are whose, since finding out means to look at every process."""
+    """Caches the owners of sockets, since finding them requires a scan of all processes."""
 
     def __init__(self, cgroup_parent: str) -> None:
         self._group = f"{cgroup_parent.rstrip('/')}/"
         self._owners: dict[int, Owner] = {}
 
     def look(self) -> frozenset[Listener]:
-        """What listens now."""
+        """Returns the sockets that are listening now."""
         ports = HostPorts()
         ports.look()
         return ports.listeners
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:
-        """At most LISTENERS_MAX, by port. `own_addresses`: where fairwayd serves names; no service wants those."""
+        """Returns up to LISTENERS_MAX listeners by port, except on `own_addresses`, where fairwayd serves DNS."""
         listeners = [each for each in listeners if each.address not in (GATEWAY_ADDRESS, *own_addresses)]
         inodes = {each.inode for each in listeners if each.inode}
         if not inodes <= self._owners.keys():
@@ -48,7 +48,7 @@ class HostListeners:
         return [found[key] for key in sorted(found)[:LISTENERS_MAX]]
 
     def _container(self, cgroups: str) -> str:
-        """proc_pid_cgroup(5): lines of NUMBER:CONTROLLERS:PATH."""
+        """Returns the container id in proc_pid_cgroup(5) lines (NUMBER:CONTROLLERS:PATH), or ""."""
         for line in cgroups.splitlines():
             path = line.split(":", 2)[-1]
             if self._group in path:

@@ -1,6 +1,6 @@
-"""Voters announce their join port by multicast DNS (RFC 6762, 6763), and hosts ask for it. All of it blocks.
+"""Announces and discovers the join ports of voters by multicast DNS (RFC 6762, 6763). All calls block.
 
-zeroconf runs an asyncio loop in a thread of its own when it is made in a thread that has none.
+zeroconf runs an asyncio loop in its own thread when it is created in a thread without one.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ logging.getLogger("zeroconf").setLevel(logging.ERROR)
 
 
 def ask(version: int, address: str) -> list[tuple[str, int]]:
-    """The join ports that are announced by this version of IP, on the interface of `address` or else on all. Raises
-    OSError."""
+    """Returns the join ports announced over IP `version` on the interface of `address`, or on all. Raises OSError."""
     names: set[str] = set()
     with contextlib.closing(_open(version, address)) as mdns:
         browser = ServiceBrowser(mdns, SERVICE, handlers=[lambda name, **_: names.add(name)])

@@ -1,4 +1,4 @@
-"""Services and networks of the cluster as the network's planners read them. Pure."""
+"""Converts stored services and networks to the values that the network planners read. Pure."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def network_value(network: objects.Network) -> model.NetworkInfo:
 
 
 def _balance(balance: objects.Balance) -> model.Balance:
-    # A policy of a later version is balanced at random by this one.
+    # An unknown policy, from a later version, falls back to random.
     return model.Balance(policy=POLICIES.get(balance.policy, "random"), local_first=balance.local_first)
 
 

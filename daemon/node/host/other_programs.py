@@ -1,4 +1,4 @@
-"""What else is on this host and could meet with Fairway: programs on its ports, networks, a saved firewall."""
+"""Finds what could conflict with Fairway on this host: programs on its ports, networks and saved firewalls."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ _ETC = Path("/etc")
 
 @dataclass(frozen=True)
 class OtherPrograms:
-    """In words, each of them."""
+    """Lists the possible conflicts, each as text for messages."""
 
     ports_taken: tuple[str, ...] = ()  # that fairwayd would need, on a host without a cluster
     networks_hidden: tuple[str, ...] = ()  # by the cluster's pools, or by the default ones
     networks_partly_hidden: tuple[str, ...] = ()
-    saved_firewalls: tuple[str, ...] = ()  # files that hold our table as nft cannot load it
+    saved_firewalls: tuple[str, ...] = ()  # files that hold our table in a form that nft cannot load
     stale_firewalls: tuple[str, ...] = ()  # files that hold our table, on a host without a cluster
     locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
     programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
@@ -46,7 +46,7 @@ class OtherPrograms:
 
 
 def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms:
-    """`pools`: the cluster's; empty on a host without one. Blocking. What cannot be read is left out."""
+    """Returns the conflicts that can be detected. `pools` are the cluster's, or empty without one. Blocks."""
     try:
         networks = host_networks(config.network.interface_prefix)
         taken = () if pools else own_ports_taken(config)
@@ -74,25 +74,25 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
 
 
 def udp_port_owner(config: Config, port: int) -> str:
-    """The name of a program, THE_KERNEL for a tunnel, or empty where the port is free. Raises KernelRefused."""
+    """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelRefused."""
     found = [each for each in listening("udp") if each.port == port]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
     return next((each.program or THE_KERNEL for each in described), "")
 
 
 def own_ports(config: Config) -> set[tuple[str, int]]:
-    """(protocol, port) at which fairwayd listens."""
+    """Returns the (protocol, port) pairs that fairwayd listens on."""
     wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
     return wanted | {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
 
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
-    """Ports that fairwayd is about to need, as "7443/tcp (nginx)". Raises KernelRefused."""
+    """Returns the ports that fairwayd needs and others use, as in "7443/tcp (nginx)". Raises KernelRefused."""
     return _taken(config, own_ports(config))
 
 
 def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
-    own = own_sockets()  # of a part in a cluster that is just ending
+    own = own_sockets()  # still open from a cluster membership that is just ending
     found = [
         each
         for each in listening("tcp") | listening("udp")
@@ -103,8 +103,7 @@ def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ..
 
 
 def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:
-    """Files from which nftables is loaded at a start and that hold our table, as `nft list ruleset` prints it: (those
-    that nft cannot load, the others)."""
+    """Returns the nftables boot files that hold a dump of our table: (those nft cannot load, the others)."""
     unloadable: list[str] = []
     loadable: list[str] = []
     for path in sorted(path for pattern in SAVED_FIREWALLS for path in folder.glob(pattern)):

@@ -1,4 +1,4 @@
-"""Stored policies, and those of services, as the network's planners read them. Pure."""
+"""Converts standalone and per-service policies to the values that the network planners read. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from proto import objects_pb2 as objects
 
 
 def policy_value(policy: objects.Policy) -> Policy:
-    """Of a policy that was applied by itself."""
+    """Converts a standalone policy."""
     tenant = policy.meta.tenant
     return Policy(
         policy_id=policy.meta.id,
@@ -20,7 +20,7 @@ def policy_value(policy: objects.Policy) -> Policy:
 
 
 def policy_of_service(policy: objects.ServicePolicy, service_id: str, tenant: str, app: str, service: str) -> Policy:
-    """Of a policy in an app's file: peers without app are of the same app."""
+    """Converts a policy from an app's file. Peers that name no app belong to the same app."""
     return Policy(
         policy_id=service_id,
         name=f"{app}/{service}",
@@ -32,7 +32,7 @@ def policy_of_service(policy: objects.ServicePolicy, service_id: str, tenant: st
 
 
 def as_applied(service: objects.Service) -> objects.Policy:
-    """The policy of a service, as if it had been applied by itself; `service` must have one."""
+    """Returns a service's policy as a standalone policy. `service` must have one."""
     own = service.spec.policy
     found = objects.Policy(
         meta=objects.Meta(
@@ -78,7 +78,7 @@ def _peer(peer: objects.PolicyPeer, tenant: str, app: str) -> Peer:
 
 
 def _selector(selector: objects.PolicySelector, tenant: str, app: str) -> Selector:
-    """`tenant` and `app`: where it names neither."""
+    """Converts a selector. `tenant` and `app` are the defaults if it names neither."""
     return Selector(
         selector.tenant or tenant,
         selector.app or ("" if selector.tenant else app),

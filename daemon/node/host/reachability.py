@@ -1,4 +1,4 @@
-"""Which service may connect to which, as the kernel would decide, for calls that the proxy carries. Pure."""
+"""Decides which service may connect to which through the proxy, by the rules that the kernel enforces. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Reachability:
         self._parties: dict[tuple[str, str], Party] = {}
 
     def follow(self, view: HostView) -> None:
-        """Also before services that may have changed are asked about."""
+        """Updates from `view`. Also call it before asking about services that may have changed."""
         self._parties = {}
         if self._versions != (versions := tuple(map(view.version, ("policy", "network", "tenant")))):
             self._versions = versions
@@ -35,12 +35,12 @@ class Reachability:
         self._versions = ()
 
     def allows(self, caller: Frontend, target: Frontend, port: int) -> bool:
-        """A TCP connection."""
+        """Returns whether `caller` may open a TCP connection to `port` of `target`."""
         connection = Connection(self._party(caller, "from"), self._party(target, "to"), "tcp", port)
         return World(self.policies, self.networks).verdict(connection).allowed
 
     def _party(self, service: Frontend, end: str) -> Party:
-        """Addresses of tasks only tell whether a task calls itself."""
+        """Returns one end of a connection. `end` stands in for the address, which only detects calls to self."""
         if (key := (service.service_id, end)) not in self._parties:
             self._parties[key] = Party(
                 TASK, end, service.service, self.values.frontend(service), tuple(service.networks)

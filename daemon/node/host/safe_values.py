@@ -39,7 +39,7 @@ class SafeValues:
 
 
 def _bare(frontend: objects.Frontend) -> model.Frontend:
-    """It has no address and no ports, but policies still select it."""
+    """Returns a frontend without address or ports, which policies still select."""
     own = Selector(frontend.tenant, frontend.app, frontend.service)
     return model.Frontend(
         frontend.service_id,

@@ -1,8 +1,8 @@
-"""A host's view on disk, for a daemon that restarts and reaches no leader.
+"""Saves a host's view on disk, for a daemon that restarts and cannot reach a leader.
 
-With it, names, health checks and the network go on as before; losing it costs only the time until the leader is heard.
-A small view is written whole. A large one has a journal of the changes since, so that saving one costs little; it is
-written whole again when the journal has grown as large. Older builds read only the whole state.
+The saved view keeps DNS, health checks and the network working; losing it matters only until the leader is reached.
+A small view is written as a snapshot. A large one also gets a journal of later changes, which makes saving cheap,
+and a new snapshot once the journal is as large. Older builds read only the snapshot.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ logger = logging.getLogger(__name__)
 
 WHOLE_FILE, JOURNAL_FILE = FILES = ("host-state.pb", "host-state.journal")
 SMALL_BYTES_MAX = 256 << 10
-# Before each change: its length, and its CRC-32 continued from that of the whole state, to which it so belongs.
+# Record header: the length, and a CRC-32 seeded with the snapshot's, which ties the record to that snapshot.
 _RECORD = struct.Struct(">II")
 
 
 class SavedView:
     def __init__(self, folder: Path) -> None:
         self._whole, self._journal = folder / WHOLE_FILE, folder / JOURNAL_FILE
-        self._checksum = 0  # of the whole state
-        self._room_bytes = 0  # in the journal; without any, the next save is whole
+        self._checksum = 0  # of the snapshot
+        self._room_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
         self._unsaved: list[bytes] = []
 
     def note(self, state: HostState) -> None:
-        """Of each state that the view takes in."""
+        """Queues `state` for the next save. Call it with each state that the view applies."""
         self._room_bytes -= self._room_bytes if state.complete else _RECORD.size + state.ByteSize()
         if self._room_bytes > 0:
             self._unsaved.append(state.SerializeToString())
 
     async def save(self, view: HostView) -> None:
-        """One call at a time. Raises OSError."""
+        """Writes the queued changes or a new snapshot. Calls must not overlap. Raises OSError."""
         # The leader does not send back what the host knows of its own tasks.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
         changes, self._unsaved = self._unsaved, []
@@ -74,7 +74,7 @@ class SavedView:
             durable.sync(self._journal.parent)
 
     def load(self) -> list[HostState]:
-        """The whole state and its changes; nothing where that cannot be read. Blocking."""
+        """Returns the snapshot followed by its changes, or nothing if they cannot be read. Blocks."""
         try:
             whole = self._whole.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
@@ -87,7 +87,7 @@ class SavedView:
 
 
 def _changes(journal: bytes, checksum: int) -> Iterator[bytes]:
-    """Up to the first that a power cut has torn."""
+    """Yields the journal's records up to the first that was torn by a power cut."""
     at = _RECORD.size
     while at <= len(journal):
         size_bytes, wanted = _RECORD.unpack_from(journal, at - _RECORD.size)

@@ -1,4 +1,4 @@
-"""What to tell the operator of a host that has lost its state or its identity. Pure. No step gives up a volume."""
+"""Advises the operator of a host that has lost its state or identity. Pure. No advised step discards a volume."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _BEGIN_ANEW = "run `fairway leave --force` and `fairway init`, and deploy again:
 
 
 def consensus_problem(status: RaftStatus, has_leader: bool) -> str:
-    """Why a voter takes no part; empty if it does, or is just being sent the state."""
+    """Returns why a voter takes no part in consensus, or "" if it does or is receiving the state."""
     return status.error or (EMPTY if status.lacks_state and not has_leader else "")
 
 
 def state_advice(status: RaftStatus, identity: Identity, view: HostView) -> str:
-    """Empty unless this voter lacks the cluster's state."""
+    """Returns how to recover if this voter lacks the cluster's state, else ""."""
     if not status.lacks_state:
         return ""
     known = {node.meta.id for node in view.nodes if node.role == NODE_ROLE_VOTER}
@@ -36,7 +36,7 @@ def with_advice(problem: str, advice: str) -> str:
 
 
 def identity_advice(name: str, voter_address: str, was_alone: bool) -> str:
-    """`voter_address`: of another voter, if one is known. `was_alone`: it is known that there is none."""
+    """Returns how to recover a lost identity. `voter_address` is another voter's, if one is known."""
     if was_alone:
         return f"it was the only voter: {_RESTORE}. Without a backup, {_BEGIN_ANEW}"
     return (

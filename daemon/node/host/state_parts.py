@@ -1,6 +1,6 @@
-"""The parts into which a host's state is divided, so that a new session sends only those that differ. Pure.
+"""Divides a host's state into parts, so that a new session sends only those that differ. Pure.
 
-Leaders and hosts of all builds must agree on `part_of`: it never changes.
+Leaders and hosts of all builds must agree on `part_of`, so it must never change.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def endpoints_part(service_id: str) -> str:
 
 
 def follow_digests(digests: dict[str, int], state: HostState) -> None:
-    """Keeps `digests` at what the leader last said of each part."""
+    """Updates `digests` with the digest that the leader last sent for each part."""
     if state.complete and not state.resumed:
         digests.clear()
     for part, digest in state.digests.items():

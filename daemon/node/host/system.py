@@ -1,4 +1,4 @@
-"""The one way by which the daemon reads its host's operating system. Methods block unless they are async."""
+"""Provides the daemon's only interface for reading the operating system. Methods block unless they are async."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/firmw
 
 @dataclass(frozen=True)
 class Usage:
-    """A limit of 0 is unknown, or none."""
+    """Holds the host's resource usage. A limit of 0 means unknown or unlimited."""
 
     disks: list[Disk]
     memory_available_bytes: int
@@ -56,7 +56,7 @@ class Usage:
 
 @dataclass(frozen=True)
 class Survey:
-    """What the doctor asks about; the defaults are those of a healthy host."""
+    """Holds the facts that the doctor checks. The defaults are those of a healthy host."""
 
     missing_features: tuple[str, ...] = ()
     address_conflict: str = ""
@@ -82,7 +82,7 @@ class System:
         return socket.gethostname()
 
     def machine_id(self) -> str:
-        """Differs between copies of one image. Many copies share /etc/machine-id, but not their hardware's id."""
+        """Returns an id that differs between clones of one image, which often share /etc/machine-id."""
         digest = hashlib.sha256()
         for name in _MACHINE_IDS:
             with contextlib.suppress(OSError):
@@ -90,16 +90,16 @@ class System:
         return digest.hexdigest()
 
     def describe(self) -> objects.NodeDescription:
-        """Without what only a member knows: containerd's version, missing features, listeners."""
+        """Describes the host without what only a member knows: containerd version, missing features, listeners."""
         return describe_host(self._config)
 
     async def missing_features(self, containerd_version: str) -> list[str]:
-        """What keeps the host from running any task."""
+        """Returns the missing features that prevent the host from running any task."""
         missing = await trio.to_thread.run_sync(network_features.check)
         return missing + await runtime_features.check(containerd_version)
 
     def containers_lack(self) -> tuple[str, ...]:
-        """What only some containers need, and the host does not have."""
+        """Returns the missing features that only some containers need."""
         return runtime_features.lacking(self._config.containerd.user_ids_first, self._config.storage.volumes_folder)
 
     def networks(self) -> list[HostNetwork]:
@@ -114,7 +114,7 @@ class System:
     # ---- ports ---------------------------------------------------------------------------------------
 
     def listeners(self) -> HostListeners:
-        """A new one, for one thread at a time."""
+        """Returns a new HostListeners, which is not thread-safe."""
         return HostListeners(self._config.containerd.cgroup_parent)
 
     def own_ports_taken(self) -> tuple[str, ...]:
@@ -132,16 +132,16 @@ class System:
         return facts.write_error(folder)
 
     def pressure(self) -> Readings:
-        """Without file systems and containerd."""
+        """Returns pressure readings, without those of file systems and containerd."""
         return facts.pressure()
 
     def disks(self, pool: str = "") -> list[Disk]:
-        """Of the pool with this name; without one, those that every host has."""
+        """Returns the disks of `pool`, or by default the disks that every host has."""
         places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
         return facts.disks(places if pool else facts.disk_places(self._config))
 
     def usage(self, disks: bool = True) -> Usage:
-        """Without disks it cannot hang."""
+        """Returns the host's resource usage. It cannot hang if `disks` is False."""
         return Usage(
             self.disks() if disks else [],
             *facts.memory_bytes(),
@@ -154,7 +154,7 @@ class System:
         return read_host(self._config)
 
     def survey(self, address: str, pools: Collection[str]) -> Survey:
-        """The host's address and the cluster's pools are empty on a host without a cluster."""
+        """Collects facts for the doctor. `address` and `pools` are empty on a host without a cluster."""
         return Survey(
             missing_features=tuple(network_features.check()),
             address_conflict=who_else_has(address) if address else "",

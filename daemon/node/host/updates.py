@@ -1,4 +1,4 @@
-"""Whether this host needs a reboot, or has security updates to install. Blocking."""
+"""Detects whether this host needs a reboot or has security updates to install. All calls block."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FLAVOUR = re.compile(r"-([a-z].*)")
 
 
 def reboot_reasons(running_kernel: str, root: Path = _ROOT) -> list[str]:
-    """In words; empty where no reboot is needed."""
+    """Returns a message for each reason to reboot."""
     reasons = []
     installed = [path.name.partition("-")[2] for path in (root / "boot").glob("vmlinu[xz]-*")]
     alike = [each for each in installed if _FLAVOUR.findall(each) == _FLAVOUR.findall(running_kernel)]
@@ -44,13 +44,13 @@ def _replaced_libraries(root: Path) -> list[str]:
 
 
 def packages_stamp() -> tuple[int, ...]:
-    """Changes when packages are installed or their lists are updated."""
+    """Returns a value that changes when packages are installed or their lists are updated."""
     paths = map(Path, ("/var/lib/dpkg/status", "/var/lib/apt/lists", "/boot", "/run/reboot-required"))
     return tuple(path.stat().st_mtime_ns if path.exists() else 0 for path in paths)
 
 
 def security_updates() -> list[str]:
-    """By the package lists that apt has; nothing is fetched. Raises OSError, SubprocessError."""
+    """Returns pending security updates by apt's current lists, without fetching. Raises OSError, SubprocessError."""
     if not any(Path("/var/lib/apt/lists").glob("*_Packages*")):
         return []
     argv = ["nice", "apt-get", "--simulate", "-o", "Debug::NoLocking=1", "dist-upgrade"]
@@ -62,5 +62,5 @@ def security_updates() -> list[str]:
 
 
 def security_packages(simulation: str) -> list[str]:
-    """Those that `apt-get --simulate` would take from a security archive."""
+    """Returns the packages that the output of `apt-get --simulate` takes from a security archive."""
     return sorted(set(_SECURITY.findall(simulation)))

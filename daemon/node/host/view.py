@@ -1,4 +1,4 @@
-"""What this host knows of the cluster: the items of the leader's last state. saved_view.py keeps them on disk."""
+"""Holds this host's view of the cluster: the items last sent by the leader. saved_view.py saves them on disk."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TOLD_KEYS_MAX = 8_192
 
 
 class HostView:
-    """Items by key; changed only by `apply`, `note_status` and `correct_endpoints`, on the main thread."""
+    """Stores items by key. Only `apply`, `note_status` and `correct_endpoints` change it, on the main thread."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -25,15 +25,15 @@ class HostView:
         self.digests: dict[str, int] = {}  # of its parts, for the next session (state_parts.py)
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
         self.position = 0  # for `told_since`
-        self._told: deque[str] = deque(maxlen=TOLD_KEYS_MAX)  # keys, the latest last
+        self._told: deque[str] = deque(maxlen=TOLD_KEYS_MAX)  # changed keys, the latest last
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
         self._is_ready: Callable[[Endpoint], bool] | None = None
-        self._as_told: dict[str, HostItem] = {}  # of the endpoints that are corrected, by key
+        self._as_told: dict[str, HostItem] = {}  # the leader's version of each overridden endpoint, by key
 
     def apply(self, state: HostState) -> set[str]:
-        """Takes in a state or a change; the kinds of item ("task", "endpoint", ...) that it touched."""
+        """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
         is_ready = self._is_ready
         corrected = self.correct_endpoints(None)
         touched = self._apply(state)
@@ -46,8 +46,10 @@ class HostView:
         return self._is_ready is not None
 
     def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
-        """From now on `is_ready` decides, which gets each endpoint as the leader told it; None: the leader's word holds
-        again. Whether any has changed."""
+        """Overrides the readiness of endpoints from now on, and returns whether any changed.
+
+        `is_ready` gets each endpoint as the leader sent it. None restores the leader's values.
+        """
         self._is_ready, changed = is_ready, set()
         endpoints = self._items.get("endpoint", {})
         for key in list(endpoints if is_ready is not None else self._as_told):
@@ -96,14 +98,14 @@ class HostView:
             self._told.extend(sorted(told))
 
     def told_since(self, position: int, kind: str) -> list[str] | None:
-        """Keys of a kind that were put or removed since the view was at `position`; None where any may have been."""
+        """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
         if self.position - position > len(self._told):
             return None
         latest, prefix = islice(reversed(self._told), self.position - position), f"{kind}/"
         return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
-        """Before a complete state; returns the kinds of what was dropped."""
+        """Drops the items that a complete state replaces, and returns their kinds."""
         replaced, touched = {OWN, *state.digests}, set()
         for kind, items in self._items.items():
             kept = {key: item for key, item in items.items() if part_of(item) not in replaced} if state.resumed else {}
@@ -113,8 +115,11 @@ class HostView:
         return touched
 
     def _note_withdrawn(self, told: set[str] | None) -> None:
-        """`told`: keys of which the state said something; None: of all. What is told at once here may have reached
-        another host as two changes, the first of which made the endpoint ready: the last of them counts."""
+        """Records the revision at which each local task's endpoint was withdrawn.
+
+        `told` has the keys in the update, or is None for all. One update here may have reached another host as two,
+        the first of which made the endpoint ready, so the latest revision counts.
+        """
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
             key = f"endpoint/{task_id}"
@@ -127,7 +132,7 @@ class HostView:
             del self._withdrawn_at[task_id]
 
     def note_status(self, task_id: str, status: TaskStatus) -> None:
-        """What this host itself knows of a task; the leader does not send it back."""
+        """Records the status of a local task, which the leader does not send back."""
         before = self.item(f"task/{task_id}")
         if before is not None:
             for watcher in self.status_watchers:
@@ -138,21 +143,21 @@ class HostView:
             self._versions["task"] = self.version("task") + 1
 
     def withdrawn_at(self, task_id: str) -> int | None:
-        """Revision from which on no balancer is told of the task; None while one may be."""
+        """Returns the revision from which no load balancer gets the task, or None while one may."""
         return self._withdrawn_at.get(task_id)
 
     def _of(self, kind: str) -> Iterator[HostItem]:
         return (item for _, item in self.items_of(kind))
 
     def items_of(self, kind: str) -> Iterator[tuple[str, HostItem]]:
-        """(key, item) of one kind, in the order in which they came."""
+        """Returns the (key, item) pairs of one kind, in order of arrival."""
         return iter(self._items.get(kind, {}).items())
 
     def count(self, kind: str) -> int:
         return len(self._items.get(kind, ()))
 
     def version(self, kind: str) -> int:
-        """Counts up with each change of an item of the kind."""
+        """Returns a counter that rises whenever an item of `kind` changes."""
         return self._versions.get(kind, 0)
 
     def item(self, key: str) -> HostItem | None:
@@ -186,7 +191,7 @@ class HostView:
         return [item.task for item in self._of("task")]
 
     def keeps_log(self, task_id: str) -> bool:
-        """Whether the cluster remembers a task that was assigned to this host."""
+        """Returns whether the cluster still remembers this task of this host, so that its log must be kept."""
         return self.item(f"log/{task_id}") is not None
 
     @property
@@ -199,28 +204,30 @@ class HostView:
 
     @property
     def copies(self) -> list[Volume]:
-        """Volumes of other hosts that this one has a copy of."""
+        """Returns the volumes of other hosts that this one has a copy of."""
         return [item.volume for item in self._of("copy")]
 
     @property
     def sought(self) -> list[Volume]:
-        """Volumes whose data the cluster is looking for; only their names and ids."""
+        """Returns the volumes whose data the cluster is searching for, with only their names and ids."""
         return [item.volume for item in self._of("sought") if item.volume.HasField("search")]
 
     @property
     def used_volume_ids(self) -> set[str]:
-        """Of the folders in pools that are, or are about to be, volumes or copies of this host."""
+        """Returns the ids of the pool folders that are, or are about to be, volumes or copies of this host."""
         known = [*self.volumes, *self.copies]
         return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
 
     @property
     def kept_volume_ids(self) -> set[str]:
-        """Of all folders in pools that the cluster needs."""
+        """Returns the ids of all pool folders that the cluster needs."""
         return self.used_volume_ids | {item.volume.meta.id for item in self._of("sought")}
 
     def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
-        """`kept_volume_ids`, and those of `folders` that could be missing data: a volume that was removed and created
-        again since a backup has another id."""
+        """Returns `kept_volume_ids` plus the ids of those `folders` that may hold missing data.
+
+        These match by name, since a volume that was removed and recreated after a backup has another id.
+        """
         names = {(item.volume.app, item.volume.meta.name) for item in self._of("sought")}
         return self.kept_volume_ids | {each.id for each in folders if (each.app, each.name) in names}
 
@@ -229,14 +236,14 @@ class HostView:
         return [item.image for item in self._of("image")]
 
     def to_state(self) -> HostState:
-        """All of it as one complete state, with the endpoints as they were told."""
+        """Returns the view as one complete state, with the endpoints as the leader sent them."""
         put = (self._as_told.get(key, item) for items in self._items.values() for key, item in items.items())
         return HostState(
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )
 
     def restore(self, *states: HostState) -> None:
-        """Starts from what was saved; a leader's complete state is still awaited."""
+        """Loads saved states. The view remains incomplete until a leader sends a complete state."""
         for state in states:
             self.apply(state)
         self.complete = False

@@ -1,4 +1,4 @@
-"""Container runtimes with known security holes that reach a host by way of its tasks. Pure."""
+"""Detects container runtimes with known vulnerabilities that expose a host through its tasks. Pure."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _HOLES = (
 
 
 def known_holes(program: str, said: str) -> list[Finding]:
-    """`said`: what `program --version` prints; nothing is found where it names no version."""
+    """Returns findings for the version in `said`, the output of `program --version`; none if it has no version."""
     match = _VERSION.search(said)
     if match is None:
         return []

@@ -1,1 +1,1 @@
-"""Who this host and this cluster are: keys, certificates, tokens, and what a host says of itself."""
+"""Manages the identity of this host and its cluster: keys, certificates, tokens, names and addresses."""

@@ -1,4 +1,4 @@
-"""Address pools that hide nothing: which are free on a host, and what a pool would cut off. Pure."""
+"""Finds address pools that are free on a host, and the networks that a pool would make unreachable. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CANDIDATES = (
 
 
 class Reached(Protocol):
-    """A network that a host reaches, and the interface that leads there."""
+    """Describes a network that a host has a route to, and the route's interface."""
 
     @property
     def cidr(self) -> str: ...
@@ -29,8 +29,10 @@ class Reached(Protocol):
 
 
 def free_pools(host_pool: str, vip_pool: str, reached: Collection[Reached], address: str) -> tuple[str, str]:
-    """(host pool, VIP pool): what was chosen, and for what is empty the first that neither a route of the host nor its
-    own address meets. Raises Refused where there is none."""
+    """Returns (host pool, VIP pool), filling in each empty one with the first free candidate.
+
+    A candidate is free if it overlaps no route of the host and not its address. Raises Refused if none is.
+    """
     taken = [IPv4Network(each.cidr) for each in reached]
     if ":" not in address:
         taken.append(IPv4Network(address))
@@ -47,21 +49,21 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[Reached], addr
 
 
 def cut_off(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
-    """(network, pool) of networks within a pool: the host would not reach them any more."""
+    """Yields (network, pool) for each network inside a pool, which the host could no longer reach."""
     for each, pool in _meeting(pools, reached):
         if IPv4Network(each.cidr).subnet_of(pool):
             yield each, str(pool)
 
 
 def partly_hidden(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
-    """(network, pool) of larger networks: the host would not reach the part that the pool covers."""
+    """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
     for each, pool in _meeting(pools, reached):
         if not IPv4Network(each.cidr).subnet_of(pool):
             yield each, str(pool)
 
 
 def network_text(network: Reached) -> str:
-    """ "10.1.0.0/16 (eth1)" """
+    """Formats a network as in "10.1.0.0/16 (eth1)"."""
     return f"{network.cidr} ({network.device})" if network.device else network.cidr
 
 

@@ -1,4 +1,4 @@
-"""The CA as the store keeps it: its key sealed under the cluster key, opened only to sign."""
+"""Loads the cluster's CA from the store, where its key is sealed under the cluster key and opened only to sign."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from raft.store import Store
 
 
 def sealed_ca_key(authority: CertificateAuthority, cluster_id: str, cluster_key: bytes) -> bytes:
-    """For Cluster.ca_private_key_sealed."""
+    """Returns the value for Cluster.ca_private_key_sealed."""
     return seal(cluster_key, authority.key_pem(), ca_context(cluster_id))
 
 
 def open_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> CertificateAuthority:
-    """The CA with its key. Raises Refused on a host without the cluster key, or with a wrong one."""
+    """Returns the CA with its key. Raises Refused if this host's cluster key is missing or wrong."""
     return _open(cluster.meta.id, cluster.ca_certificate_pem, cluster.ca_private_key_sealed, cluster_key)
 
 
 def open_newest_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> CertificateAuthority:
-    """The same, but the CA that outlasts a running rotation: for certificates that nothing would renew in time."""
+    """Returns the CA that outlasts a running rotation, for certificates that would not be renewed in time."""
     if not cluster.next_ca_private_key_sealed:
         return open_authority(cluster, cluster_key)
     certificate_pem = cluster.authorities[-1].certificate_pem
@@ -31,7 +31,7 @@ def open_newest_authority(cluster: objects.Cluster, cluster_key: bytes | None) -
 
 
 def open_for_clients(cluster: objects.Cluster, identity: Identity) -> CertificateAuthority:
-    """The newest CA that this host already accepts."""
+    """Returns the newest CA that this host already trusts."""
     is_accepted = identity.ca_pem == bundle_of(cluster)
     return (open_newest_authority if is_accepted else open_authority)(cluster, identity.cluster_key)
 
@@ -50,7 +50,7 @@ def _open(cluster_id: str, certificate_pem: bytes, sealed: bytes, cluster_key: b
 
 
 def cluster_of(store: Store) -> objects.Cluster:
-    """The one Cluster object. Raises Refused where the store has none yet."""
+    """Returns the single Cluster object. Raises Refused if the store has none yet."""
     cluster = next(iter(store.table(objects.Cluster)), None)
     if cluster is None:
         raise Refused("this host does not know its cluster yet; try again in some seconds", Kind.UNAVAILABLE)

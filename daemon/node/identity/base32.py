@@ -1,25 +1,25 @@
-"""Bytes as text that people can copy: Crockford's base 32, lower case, no padding."""
+"""Encodes bytes as text that people can copy: Crockford's base 32, in lower case and without padding."""
 
 from __future__ import annotations
 
 from daemon.node.ids import ALPHABET
 
 _VALUES = {character: value for value, character in enumerate(ALPHABET)}
-# Crockford's rule for reading: what people take for another character.
+# Crockford's decoding rule for look-alike characters.
 _VALUES |= {"o": 0, "i": 1, "l": 1}
 
 
 def encode(data: bytes) -> str:
-    """ceil(8 n / 5) characters; the first carries the highest bits, the last is filled up with zero bits."""
+    """Returns ceil(8 n / 5) characters, highest bits first. The last one is padded with zero bits."""
     length = (len(data) * 8 + 4) // 5
     number = int.from_bytes(data) << (length * 5 - len(data) * 8)
     return "".join(ALPHABET[number >> (5 * place) & 31] for place in range(length - 1, -1, -1))
 
 
 def decode(text: str) -> bytes:
-    """The inverse of `encode`, case and look-alikes forgiven.
+    """Reverses `encode`, accepting either case and look-alike characters.
 
-    Raises ValueError: another character, or fill bits that are not zero.
+    Raises ValueError for any other character, or for padding bits that are not zero.
     """
     number = 0
     for character in text.lower():

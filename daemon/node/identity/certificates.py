@@ -1,7 +1,7 @@
-"""The cluster's certificates: its CA, nodes and operators, and who a peer's certificate says it is.
+"""Issues the cluster's certificates for its CA, nodes and clients, and reads the identity in a peer's.
 
-X.509 v3 (RFC 5280), EC P-256. Identity stands in a URI of the subject alternative name:
-`fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME`, `fairway://CLUSTER/account/ID`; a node's id is also
+They are X.509 v3 (RFC 5280) with EC P-256. The identity is a URI in the subject alternative name:
+`fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME` or `fairway://CLUSTER/account/ID`. A node's id is also
 bound to its key.
 """
 
@@ -51,21 +51,21 @@ class PeerKind(enum.Enum):
 
 @dataclass(frozen=True)
 class PeerIdentity:
-    """Who holds a certificate of the cluster; `name` is the id of a node or an account, or an operator's name."""
+    """Identifies the holder of a certificate. `name` is the id of a node or account, or an operator's name."""
 
     kind: PeerKind
     name: str
-    on_behalf: str = ""  # from a call's metadata, and believed only of a region: OnBehalf in base 64
+    on_behalf: str = ""  # OnBehalf in base 64, from a call's metadata; trusted only if a region calls
 
     @property
     def actor(self) -> str:
-        """As it stands in a Transaction's `actor`: "node/ID", "operator/anna"."""
+        """Returns the value for Transaction.actor, such as "node/ID" or "operator/anna"."""
         return f"{self.kind.value}/{self.name}"
 
 
 @dataclass(frozen=True)
 class CertificateAuthority:
-    """The cluster's CA with its private key; only the leader has one in memory, while it signs."""
+    """Holds the cluster's CA with its private key. Only voters have one in memory, while they sign."""
 
     certificate: x509.Certificate
     key: PrivateKey
@@ -74,8 +74,10 @@ class CertificateAuthority:
     def create(
         cls, cluster_id: str, now_unix_ms: int, *, extensions: Sequence[tuple[x509.ExtensionType, bool]] = ()
     ) -> CertificateAuthority:
-        """A new CA, valid for ten years; it may sign leaves only (path length 0). `extensions`: further ones, each
-        with whether it is critical."""
+        """Creates a CA that is valid for ten years and may sign only leaves (path length 0).
+
+        `extensions` are additional (extension, critical) pairs.
+        """
         key = new_private_key()
         usage = _key_usage(signs_certificates=True)
         builder = (
@@ -91,14 +93,14 @@ class CertificateAuthority:
 
     @classmethod
     def from_pem(cls, certificate_pem: bytes, key_pem: bytes) -> CertificateAuthority:
-        """Raises ValueError: not PEM, or the key is not the certificate's."""
+        """Loads a CA. Raises ValueError for invalid PEM, or if the key does not match the certificate."""
         certificate, key = load_certificate(certificate_pem), load_private_key(key_pem)
         if certificate.public_key() != key.public_key():
             raise ValueError("the CA's private key does not belong to its certificate")
         return cls(certificate, key)
 
     def sign_node(self, key: PublicKey, cluster_id: str, now_unix_ms: int, api_name: bool = True) -> bytes:
-        """PEM of a certificate for the node that holds `key`, as server and as client; 90 days."""
+        """Returns a PEM server and client certificate for the node that holds `key`, valid for 90 days."""
         node_id = node_id_of(key)
         names = (
             x509.DNSName(node_server_name(node_id)),
@@ -112,9 +114,9 @@ class CertificateAuthority:
     def sign_operator(
         self, key: PublicKey, cluster_id: str, name: str, now_unix_ms: int, days: float = OPERATOR_LIFETIME_DAYS
     ) -> bytes:
-        """PEM of a certificate for a person or program that uses the API; client only, one year.
+        """Returns a PEM client certificate for a person or program that uses the API, by default for one year.
 
-        Raises ValueError where `name` is not 1 to 63 of a-z, 0-9, '.', '_', '-'.
+        Raises ValueError unless `name` is 1 to 63 of a-z, 0-9, '.', '_', '-'.
         """
         if not is_operator_name(name):
             raise ValueError(f"{name!r} cannot be an operator's name: use a-z, 0-9, '.', '_' and '-', at most 63")
@@ -123,14 +125,14 @@ class CertificateAuthority:
         return self.sign_leaf(name, key, names, usages, now_unix_ms, days)
 
     def sign_account(self, key: PublicKey, cluster_id: str, account_id: str, now_unix_ms: int, days: float) -> bytes:
-        """PEM of a certificate for the holder of an account; client only."""
+        """Returns a PEM client certificate for the holder of an account."""
         names = (x509.UniformResourceIdentifier(f"fairway://{cluster_id}/account/{account_id}"),)
         return self.sign_leaf(account_id, key, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now_unix_ms, days)
 
     def sign_client(
         self, key: PublicKey, cluster_id: str, peer: PeerIdentity, now_unix_ms: int, end_unix_ms: int
     ) -> bytes:
-        """PEM of a further certificate for an operator or an account."""
+        """Returns another PEM certificate for an existing operator or account."""
         sign = self.sign_operator if peer.kind is PeerKind.OPERATOR else self.sign_account
         return sign(key, cluster_id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / _DAY_MS)
 
@@ -164,7 +166,7 @@ class CertificateAuthority:
 
 
 def is_ca_of(certificate: x509.Certificate, cluster_id: str) -> bool:
-    """By its name alone, to which a rotation adds its number."""
+    """Returns whether the certificate is named like the cluster's CA. A rotation appends a number to the name."""
     return (
         re.fullmatch(rf"CN={re.escape(_ca_name(cluster_id))}( \d+)?", certificate.subject.rfc4514_string()) is not None
     )
@@ -179,11 +181,11 @@ def is_operator_name(name: str) -> bool:
 
 
 def parse_peer(certificate_der: bytes, cluster_id: str) -> PeerIdentity:
-    """Who a certificate of cluster `cluster_id` belongs to.
+    """Returns the identity in a certificate of cluster `cluster_id`.
 
-    It reads names only: that our CA signed it must have been checked by TLS or by `check_issued_by`.
-    Raises ValueError: no certificate, another cluster's, not exactly one identity, or a node's id that
-    does not belong to its key.
+    It reads only names: TLS or `check_issued_by` must have verified the signature. Raises ValueError if the
+    certificate is invalid, is another cluster's, lacks exactly one identity, or has a node id that does not match
+    its key.
     """
     try:
         certificate = x509.load_der_x509_certificate(certificate_der)
@@ -203,7 +205,7 @@ def parse_peer(certificate_der: bytes, cluster_id: str) -> PeerIdentity:
 
 
 def cluster_id_of(certificate_der: bytes) -> str:
-    """The cluster that a leaf says it belongs to; nothing is checked. Raises ValueError."""
+    """Returns the cluster id in a leaf certificate, without verifying anything. Raises ValueError."""
     names = (
         x509.load_der_x509_certificate(certificate_der)
         .extensions.get_extension_for_class(x509.SubjectAlternativeName)
@@ -230,13 +232,13 @@ def check_issued_by(leaf: x509.Certificate, ca: x509.Certificate, now_unix_ms: i
 
 
 def validity_unix_ms(certificate: x509.Certificate) -> tuple[int, int]:
-    """First and last moment of its validity."""
+    """Returns the start and end of the certificate's validity."""
     begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return round(begins.timestamp() * 1000), round(ends.timestamp() * 1000)
 
 
 def load_certificate(pem: bytes) -> x509.Certificate:
-    """Raises ValueError: too large, or no certificate in PEM."""
+    """Parses a PEM certificate. Raises ValueError if it is invalid or too large."""
     if len(pem) > CERTIFICATE_BYTES_MAX:
         raise ValueError(f"the certificate is larger than {CERTIFICATE_BYTES_MAX} bytes")
     try:
@@ -254,13 +256,13 @@ def certificate_der(certificate: x509.Certificate) -> bytes:
 
 
 def has_metrics_name(certificate: x509.Certificate) -> bool:
-    """Those of releases before 0.6 lack it."""
+    """Returns whether the certificate has METRICS_NAME. Those from releases before 0.6 do not."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return METRICS_NAME in names.get_values_for_type(x509.DNSName)
 
 
 def node_server_name(node_id: str) -> str:
-    """The DNS name in a node's certificate by which a client insists on just this node."""
+    """Returns the DNS name in a node's certificate that a client verifies to reach exactly this node."""
     return f"{node_id}.node.fairway"
 
 

@@ -1,4 +1,4 @@
-"""The secret fields of stored objects (raft/schema.py), sealed under the cluster key."""
+"""Seals and opens the secret fields of stored objects (raft/schema.py) with the cluster key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raft.schema import kind_of_message, meta_of
 
 
 def seal_fields(identity: Identity, stored: Message) -> None:
-    """Seals in place what is in the clear. Raises Refused on a host without the cluster key."""
+    """Seals the plaintext secret fields in place. Raises Refused on a host without the cluster key."""
     for name in kind_of_message(type(stored)).secret:
         if plain := getattr(stored, name):
             context = field_context(identity.cluster_id, stored, name)
@@ -22,7 +22,7 @@ def seal_fields(identity: Identity, stored: Message) -> None:
 
 
 def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
-    """What is in a sealed field; empty where nothing is. Raises Refused where this host cannot open it."""
+    """Returns the plaintext of a sealed field, which may be empty. Raises Refused if this host cannot open it."""
     sealed = getattr(stored, name)
     context = field_context(identity.cluster_id, stored, name)
     try:
@@ -32,5 +32,5 @@ def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
 
 
 def field_context(cluster_id: str, stored: Message, name: str) -> str:
-    """No field opens in the place of another."""
+    """Returns a sealing context unique to the field, so that sealed values cannot be swapped."""
     return f"fairway/{kind_of_message(type(stored)).table}/{cluster_id}/{meta_of(stored).id}/{name}"

@@ -1,4 +1,4 @@
-"""Secrets as the store keeps them: sealed under the cluster key. Configs are kept as they are."""
+"""Seals secrets under the cluster key for the store. Configs are stored in plaintext."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ def prepared(
     cluster_id: str,
     cluster_key: bytes | None,
 ) -> objects.TaskFile:
-    """The file as it may be stored, still without id and version: nothing of a secret is in it in the clear. Raises
-    Refused on a host without the cluster key.
+    """Returns the file to store, without id and version. A secret's content is sealed.
 
-    During a rotation it has a fingerprint under each key, of which only the first is to be stored."""
+    During a rotation it has a fingerprint under each key; store only the first. Raises Refused on a host without the
+    cluster key.
+    """
     file = objects.TaskFile(kind=kind, size_bytes=len(content))
     file.meta.name, file.meta.tenant, file.meta.format = name, tenant, 1
     if kind != objects.FILE_KIND_SECRET:
@@ -38,7 +39,7 @@ def prepared(
 
 
 def content_of(file: objects.TaskFile, cluster_id: str, cluster_key: bytes | None) -> bytes:
-    """What is in it, in the clear. Raises Refused on a host without the cluster key, or with a wrong one."""
+    """Returns the file's plaintext. Raises Refused if this host's cluster key is missing or wrong."""
     if file.kind != objects.FILE_KIND_SECRET:
         return file.content
     try:
@@ -48,7 +49,7 @@ def content_of(file: objects.TaskFile, cluster_id: str, cluster_key: bytes | Non
 
 
 def same_content(stored: objects.TaskFile, new: objects.TaskFile) -> bool:
-    """Whether two versions hold the same, told without opening them."""
+    """Returns whether two versions have the same content, without unsealing them."""
     fingerprints = new.fingerprint[:FINGERPRINT_BYTES], new.fingerprint[-FINGERPRINT_BYTES:]
     return (stored.content, stored.size_bytes) == (new.content, new.size_bytes) and stored.fingerprint in fingerprints
 
@@ -60,7 +61,7 @@ def required_key(cluster_key: bytes | None) -> bytes:
 
 
 def fingerprint(cluster_key: bytes, context: str, content: bytes) -> bytes:
-    """HMAC-SHA-256 (RFC 2104) with a key of its own: what is short cannot be guessed without that."""
+    """Returns an HMAC-SHA-256 (RFC 2104) under a derived key, so that short secrets cannot be guessed from it."""
     key = hmac.digest(cluster_key, _FINGERPRINT_LABEL, hashlib.sha256)
     return hmac.digest(key, context.encode() + b"\0" + content, hashlib.sha256)
 

@@ -1,4 +1,4 @@
-"""Addresses with ports, as people write them."""
+"""Parses and formats host:port addresses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raft.store import Store
 
 
 def parse_place(text: str, default_port: int) -> tuple[str, int]:
-    """As `split_place`. Raises Refused."""
+    """Parses host:port like `split_place`, but raises Refused."""
     try:
         return split_place(text, default_port)
     except ValueError as error:
@@ -17,7 +17,7 @@ def parse_place(text: str, default_port: int) -> tuple[str, int]:
 
 
 def voter_addresses(store: Store) -> list[str]:
-    """host:port of the API of each voter, for clients."""
+    """Returns the host:port of each voter's API, for clients."""
     voters = (node for node in store.table(Node) if node.role == NODE_ROLE_VOTER)
     return [
         place_text(node.public_address or node.address, node.api_port)

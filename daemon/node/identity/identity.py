@@ -1,8 +1,8 @@
-"""Who this host is: key, certificate, the cluster's CA and key, and whom to talk to after a restart.
+"""Stores this host's identity: its key and certificate, the cluster's CA and key, and the voters to reconnect to.
 
-Files of the folder: node.key, cluster.key (voters) and cluster.json with mode 0600, node.crt, ca.crt.
-During a rotation, ca.crt holds two CAs and cluster.key two keys.
-cluster.json is written last: without it the host belongs to no cluster. `spare` has a copy of all five.
+The folder holds node.key, cluster.key (voters) and cluster.json with mode 0600, and node.crt and ca.crt. During a
+rotation, ca.crt holds two CAs and cluster.key two keys. cluster.json is written last: without it the host belongs to
+no cluster. The file `spare` has a copy of all five.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from daemon.node.identity import certificates, keys, spare
 from proto.formats.authorities import issuer_among
 from proto.process import durable
 
-KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
+KNOWN_NODES_MAX = 64  # a host keeps the addresses of this many voters
 _FORMAT = 1
 KEY_FILE, CERTIFICATE_FILE, CA_FILE = "node.key", "node.crt", "ca.crt"
 CLUSTER_KEY_FILE, CLUSTER_FILE = "cluster.key", "cluster.json"
@@ -33,7 +33,7 @@ class IdentityBroken(ValueError):
 
 @dataclass(frozen=True)
 class KnownNode:
-    """A voter to reconnect to."""
+    """Describes a voter to reconnect to."""
 
     node_id: str
     name: str
@@ -45,22 +45,22 @@ class KnownNode:
 
 @dataclass(frozen=True)
 class Membership:
-    """What cluster.json holds."""
+    """Holds the contents of cluster.json."""
 
     cluster_id: str
     cluster_name: str
     node_id: str
     node_name: str
-    voter: bool  # raft runs here (whether the host has a vote, the log says)
+    voter: bool  # Raft runs here; the log decides whether the host has a vote
     address: str  # underlay address that this host was joined with
     nodes: tuple[KnownNode, ...] = ()
 
 
 class Identity:
-    """The identity of a host that belongs to a cluster.
+    """Holds the identity of a host that belongs to a cluster.
 
-    Each method that changes it replaces one file, and is durable when it returns. TLS contexts and credentials
-    are in daemon/node/identity/tls.py.
+    Each method that changes it replaces one file, and is durable when it returns. TLS contexts and credentials are
+    in daemon/node/identity/tls.py.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Identity:
         ca_pem: bytes,
         cluster_key: bytes | None,
     ) -> None:
-        """`ca_pem`: the CAs to trust, oldest first. Raises ValueError where the parts do not belong together."""
+        """`ca_pem` has the CAs to trust, oldest first. Raises ValueError if the parts do not belong together."""
         if membership.voter != (cluster_key is not None):
             raise ValueError("a voter has the cluster's key, and nobody else has")
         self.folder = folder
@@ -104,16 +104,16 @@ class Identity:
 
     @property
     def ca_certificate(self) -> x509.Certificate:
-        """The newest."""
+        """Returns the newest trusted CA."""
         return self.authorities[-1]
 
     def issuer_of(self, certificate: x509.Certificate) -> x509.Certificate | None:
-        """None: no CA that is trusted now."""
+        """Returns the trusted CA that issued `certificate`, or None."""
         return issuer_among(certificate, self.authorities)
 
     @classmethod
     def load(cls, folder: Path) -> Identity | None:
-        """The identity in `folder`; None where the host belongs to no cluster. Raises IdentityBroken."""
+        """Loads the identity in `folder`, or returns None if the host has no cluster. Raises IdentityBroken."""
         try:
             membership = _membership_from((folder / CLUSTER_FILE).read_bytes())
         except FileNotFoundError:
@@ -153,7 +153,7 @@ class Identity:
         self.keep_spare()
 
     def keep_spare(self) -> None:
-        """See daemon/node/identity/spare.py. From memory, since the files may have been damaged since they were read."""
+        """Writes the spare copy (spare.py) from memory, since the files may have been damaged after loading."""
         with self._sparing:
             files = {
                 KEY_FILE: keys.private_key_pem(self.key),
@@ -180,20 +180,20 @@ class Identity:
         self.keep_spare()
 
     def trust(self, ca_pem: bytes) -> None:
-        """From the next handshake on, even if the file cannot be written. Raises ValueError, OSError."""
+        """Trusts these CAs from the next handshake on, even if the write fails. Raises ValueError, OSError."""
         self.authorities, self.ca_pem = x509.load_pem_x509_certificates(ca_pem), ca_pem
         self.generation += 1
         durable.write(self.folder / CA_FILE, ca_pem, 0o644)
         self.keep_spare()
 
     def use_cluster_key(self, cluster_key: bytes) -> None:
-        """At once, even if the file cannot be written. Raises OSError."""
+        """Switches to this cluster key at once, even if the write fails. Raises OSError."""
         self.cluster_key = cluster_key
         durable.write(self.folder / CLUSTER_KEY_FILE, cluster_key, 0o600)
         self.keep_spare()
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:
-        """Keeps the places of voters (at most KNOWN_NODES_MAX) and the host's name. Raises OSError."""
+        """Saves the addresses of up to KNOWN_NODES_MAX voters, and the host's name. Raises OSError."""
         current = self.membership
         changed = Membership(
             current.cluster_id,
@@ -210,7 +210,7 @@ class Identity:
             self.keep_spare()
 
     def forget(self) -> None:
-        """The host leaves its cluster: certificates and keys are removed, the spare and cluster.json first."""
+        """Removes the certificates and keys when the host leaves its cluster, the spare and cluster.json first."""
         for name in (spare.FILE, CLUSTER_FILE, CLUSTER_KEY_FILE, CERTIFICATE_FILE, CA_FILE, KEY_FILE, ROSTER_FILE):
             (self.folder / name).unlink(missing_ok=True)
         durable.sync(self.folder)
@@ -227,9 +227,9 @@ class Identity:
 
 
 def load_or_create_key(folder: Path) -> keys.PrivateKey:
-    """The host's key for joining; one that an earlier attempt left is taken, so the id stays.
+    """Returns the host's key for joining. A key from an earlier attempt is reused, which keeps the node id.
 
-    Raises IdentityBroken where there is a key that cannot be read, and OSError.
+    Raises IdentityBroken if an existing key is unreadable, and OSError.
     """
     path = folder / KEY_FILE
     try:
@@ -245,7 +245,7 @@ def load_or_create_key(folder: Path) -> keys.PrivateKey:
 
 
 def forget_key(folder: Path) -> None:
-    """Of a host that is in no cluster: its next attempt to join is that of a new node. Raises OSError."""
+    """Removes the key of a host without a cluster, so that it next joins as a new node. Raises OSError."""
     (folder / KEY_FILE).unlink(missing_ok=True)
 
 

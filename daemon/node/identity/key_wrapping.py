@@ -1,6 +1,6 @@
-"""A new cluster key travels in the log, encrypted for each voter to that voter's own key.
+"""Encrypts a new cluster key to each voter's own key, so that it can be distributed through the Raft log.
 
-ECDH with a one-time key on P-256, HKDF-SHA-256 (RFC 5869), then the AES-256-GCM of sealing.py.
+It uses ECDH with an ephemeral P-256 key, HKDF-SHA-256 (RFC 5869), then the AES-256-GCM of sealing.py.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ def public_key_der(key: PublicKey) -> bytes:
 
 
 def wrap(cluster_key: bytes, node: objects.Node) -> bytes:
-    """For Node.wrapped_cluster_key. Raises ValueError where the node's public key is not stored."""
+    """Returns the value for Node.wrapped_cluster_key. Raises ValueError if the node's public key is not stored."""
     recipient, once = require_p256(serialization.load_der_public_key(node.public_key)), new_private_key()
     point = once.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
     return point + seal(_agreed(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
 
 
 def unwrap(node: objects.Node, key: PrivateKey) -> bytes:
-    """Raises ValueError."""
+    """Decrypts the node's wrapped cluster key. Raises ValueError."""
     point, sealed = node.wrapped_cluster_key[:_POINT_BYTES], node.wrapped_cluster_key[_POINT_BYTES:]
     sender = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
     return unseal(_agreed(key, sender, point), sealed, f"{_CONTEXT}/{node.meta.id}")
 
 
 def cluster_key_for(store: Store, identity: Identity) -> bytes:
-    """The key that opens this very state; the identity follows it a moment later. Raises Refused on a worker."""
+    """Returns the cluster key that matches `store`, which `identity` may lag behind. Raises Refused on a worker."""
     node = store.get(objects.Node, identity.node_id)
     if node is not None and node.wrapped_cluster_key:
         return unwrap(node, identity.key)

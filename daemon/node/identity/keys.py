@@ -1,4 +1,4 @@
-"""Private keys of hosts, operators and the CA (EC P-256), requests for certificates, and node ids."""
+"""Handles the EC P-256 keys of hosts, operators and the CA, certificate requests, and node ids."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ REQUEST_BYTES_MAX = 16 << 10
 
 
 def require_p256(key: object) -> PublicKey:
-    """`key` where it is a public key on P-256. Raises ValueError otherwise."""
+    """Returns `key` if it is a P-256 public key. Raises ValueError otherwise."""
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise ValueError("the public key is not on the curve P-256")
     return key
 
 
 def public_key_sha256(key: PublicKey) -> bytes:
-    """SHA-256 of the DER SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7)."""
+    """Returns the SHA-256 of the DER SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7)."""
     der = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(der).digest()
 
 
 def node_id_of(key: PublicKey) -> str:
-    """The id of the node that holds `key`: the first 26 characters of its hash in base 32."""
+    """Returns the id of the node that holds `key`: the first 26 characters of its hash in base 32."""
     return base32.encode(public_key_sha256(key))[:LENGTH]
 
 
 def requested_key(request_pem: bytes) -> PublicKey:
-    """The public key of a request whose sender has proved to hold the private one.
+    """Returns the public key of a certificate request, after checking that the sender holds the private key.
 
-    Raises ValueError: no request, a broken signature, or a key that is not on P-256.
+    Raises ValueError for an invalid request, a bad signature, or a key that is not on P-256.
     """
     if len(request_pem) > REQUEST_BYTES_MAX:
         raise ValueError(f"the certificate request is larger than {REQUEST_BYTES_MAX} bytes")

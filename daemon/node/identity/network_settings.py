@@ -1,4 +1,4 @@
-"""The cluster's addresses: defaults, and what is wrong with those that a person chose. Pure."""
+"""Validates the cluster's network settings and fills in their defaults. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VXLAN_ID = 4242
 VXLAN_PORT = 4789  # RFC 7348
 DNS_DOMAIN = "fairway.internal"  # ICANN keeps .internal for private use (2024)
 
-_MTU_BYTES_MIN, _MTU_BYTES_MAX = 1280, 65_485  # RFC 8200's least; 65535 less the tunnel's 50
+_MTU_BYTES_MIN, _MTU_BYTES_MAX = 1280, 65_485  # RFC 8200's minimum; 65535 minus the tunnel's 50
 _TRUSTED_MAX = 64
 NO_IPV6 = "none"
 _IPV6_PREFIX_BITS = 96  # and then the 32 bits of an IPv4 address
@@ -31,8 +31,10 @@ Network = ipaddress.IPv4Network
 def complete(
     chosen: objects.NetworkSettings, host_address: str, cluster_id: str, reached: Collection[Reached] = ()
 ) -> objects.NetworkSettings:
-    """`chosen` with defaults for its empty fields; an IPv6 prefix "none" becomes an empty one. Raises Refused where
-    they cannot work together, or not with the host at `host_address`, which has routes to `reached`."""
+    """Returns `chosen` with defaults for its empty fields. The IPv6 prefix "none" becomes empty.
+
+    Raises Refused if the settings conflict with each other, with `host_address` or with the routes in `reached`.
+    """
     host_pool = read_pool("host pool", chosen.host_pool) if chosen.host_pool else None
     vip_pool = read_pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
     check_reached([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
@@ -64,8 +66,7 @@ def complete(
 
 
 def unique_local_prefix(cluster_id: str) -> str:
-    """The cluster's own /96 where nobody chose one: a unique local /48 (RFC 4193, section 3.2: fd and 40 bits that
-    two clusters hardly share), then zeros."""
+    """Returns the cluster's default /96: a unique local /48 (RFC 4193, 3.2) hashed from its id, then zeros."""
     number = 0xFD << 120 | int.from_bytes(hashlib.sha256(b"fairway ipv6 " + cluster_id.encode()).digest()[:5]) << 80
     return f"{ipaddress.IPv6Address(number)}/{_IPV6_PREFIX_BITS}"
 
@@ -119,7 +120,7 @@ def read_pool(what: str, text: str) -> Network:
 
 
 def _ipv6_prefix(text: str) -> str:
-    """A /96 in its short form, "" for "none"."""
+    """Validates a /96 and returns its short form, or "" for "none"."""
     if text.lower() == NO_IPV6:
         return ""
     hint = f"write a /{_IPV6_PREFIX_BITS} as {unique_local_prefix('')}, or {NO_IPV6} for a cluster without IPv6"

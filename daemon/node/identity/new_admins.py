@@ -1,4 +1,4 @@
-"""Admins whose certificates this host has signed, kept on disk until the cluster has recorded them."""
+"""Keeps the admins whose certificates this host has signed on disk until the cluster has recorded them."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _SUFFIX_CHARACTERS = 6
 
 
 def admin_name(label: str) -> str:
-    """Has a random suffix, so that it is unique without asking a leader."""
+    """Returns a name with a random suffix, which makes it unique without asking a leader."""
     words = re.findall(r"[a-z0-9]+", label.lower()[:LABEL_CHARACTERS_MAX])
     return "-".join(("admin", *words, new_id()[-_SUFFIX_CHARACTERS:]))
 
 
 def remember(identity: Identity, name: str, key: PublicKey, now_unix_ms: int) -> RecordAdminRequest:
-    """A full disk must not lock root out. The admin is then recorded when it is first used."""
+    """Saves a new admin. A full disk must not lock root out, so the admin is then recorded at first use instead."""
     admin = RecordAdminRequest(
         name=name,
         issued_on=identity.membership.node_name,

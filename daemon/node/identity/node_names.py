@@ -1,4 +1,4 @@
-"""What a node may be called, and what its labels may look like."""
+"""Validates the names and labels of nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ NAME_CHARACTERS_MAX = 63
 LABELS_MAX = 64
 LABEL_CHARACTERS_MAX = 256
 
-# Labels that only operators and tokens give: constraints that guard something can rely on them.
+# Only operators and tokens can set these labels, so security constraints can rely on them.
 TRUSTED_PREFIX = "trusted."
 OWN_PREFIX = "self."  # the only labels that a host may give itself with a strict token
 
@@ -18,7 +18,7 @@ _LABEL_KEY = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
 
 def node_name_error(name: str) -> str | None:
-    """None where `name` can be a node's: what RFC 1123 allows in a host name, in lower case."""
+    """Returns an error message unless `name` is a valid node name: an RFC 1123 host name in lower case."""
     if len(name) > NAME_CHARACTERS_MAX:
         return f"{name!r} is too long for a node's name: at most {NAME_CHARACTERS_MAX} characters"
     if _NAME.fullmatch(name) is None:
@@ -30,14 +30,13 @@ def node_name_error(name: str) -> str | None:
 
 
 def node_name_from_hostname(hostname: str) -> str:
-    """The name that a host gets when nobody chose one: its own, in lower case, without characters that a
-    node's name cannot have; "host" where nothing is left."""
+    """Returns the default node name: the host name in lower case with invalid characters replaced, or "host"."""
     kept = re.sub(r"[^a-z0-9.-]", "-", hostname.lower())[:NAME_CHARACTERS_MAX].strip("-.")
     return kept or "host"
 
 
 def labels_error(labels: Mapping[str, str]) -> str | None:
-    """None where `labels` can be a node's."""
+    """Returns an error message unless `labels` are valid node labels."""
     if len(labels) > LABELS_MAX:
         return f"{len(labels)} labels are given; a node has at most {LABELS_MAX}"
     for key, value in labels.items():
@@ -51,7 +50,7 @@ def labels_error(labels: Mapping[str, str]) -> str | None:
 
 
 def own_labels_error(labels: Mapping[str, str], strict: bool = False) -> str | None:
-    """None where a host may say `labels` of itself."""
+    """Returns an error message unless a host may assign `labels` to itself."""
     refused = (key for key in labels if key.startswith(TRUSTED_PREFIX) or (strict and not key.startswith(OWN_PREFIX)))
     taken = next(refused, None)
     if taken is not None:

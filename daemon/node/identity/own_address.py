@@ -1,4 +1,4 @@
-"""The address that other hosts most likely reach this one by: that of the default route's interface."""
+"""Detects the address at which other hosts most likely reach this one."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from proto.process.sockets import Sockets
 
 # Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
 _ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
-OTHERS_MAX = 8  # hosts whose routes are looked up; one that can be reached does
+OTHERS_MAX = 8  # hosts whose routes are looked up; one reachable host is enough
 
 
 def own_address(sockets: Sockets) -> str:
-    """The source address that the kernel would choose for the outside. Raises Refused where it has none."""
+    """Returns the source address of the default route. Raises Refused if there is none."""
     for version in (4, 6):
         address = sockets.address_towards(_ANYWHERE[version])
         if address is not None:
@@ -28,10 +28,12 @@ def own_address(sockets: Sockets) -> str:
 
 
 def present_address(sockets: Sockets, configured: str, joined: str, others: Iterable[str] = ()) -> str:
-    """The address that this host has now: the configured one, else the one it joined with while it is still
-    its own, else the one that packets to the other hosts leave from (`others`: their addresses), else that of the
-    default route. A host may change its address; its node id stays, and so does the family that the cluster's hosts
-    reach each other by."""
+    """Returns this host's current address.
+
+    It prefers `configured`, then `joined` while the host still has it, then the source address towards `others` (the
+    other hosts' addresses), then that of the default route. A host may change its address, but keeps its node id and
+    its address family.
+    """
     if configured:
         return configured
     if joined and sockets.is_own_address(joined):

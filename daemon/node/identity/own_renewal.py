@@ -1,8 +1,8 @@
-"""Renewal without a leader: for a cluster that was off for longer than its certificates live.
+"""Renews certificates without a leader, for a cluster that was off for longer than their lifetime.
 
-No leader can be reached with a certificate that has expired, and without voters with good ones there is none. So each
-voter, which holds the key of the cluster's CA, signs its own; the others ask at a voter's join port, which takes hosts
-without a certificate. A voter's own is due at once: the leader soon signs another, and notes when that one ends.
+An expired certificate reaches no leader, and voters without valid ones elect none. So each voter signs its own with
+the CA's key. Other hosts ask at a voter's join port, which needs no certificate. A voter's own certificate is due
+for renewal at once, so the leader soon signs another and records its expiry.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ _DAYS_LEFT = NODE_LIFETIME_DAYS // 5  # renewal begins when a third is left
 
 
 def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
-    """Whether the certificate has expired, or is not valid yet because it was signed while a clock was ahead."""
+    """Returns whether the certificate has expired, or is not valid yet because its signer's clock was ahead."""
     begins_unix_ms, expires_unix_ms = validity_unix_ms(identity.certificate)
     return not begins_unix_ms <= now_unix_ms < expires_unix_ms
 
 
 def backdated(now_unix_ms: int) -> int:
-    """The time to sign with for a certificate that is due for renewal at once."""
+    """Returns the signing time that makes a certificate due for renewal at once."""
     return now_unix_ms - (NODE_LIFETIME_DAYS - _DAYS_LEFT) * _DAY_MS
 
 
 def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:
-    """A certificate for this voter, PEM, which is due for renewal. Raises Refused where its state does not allow it."""
+    """Returns a PEM certificate for this voter, already due for renewal. Raises Refused if it cannot open the CA."""
     authority = open_authority(cluster_of(store), identity.cluster_key)
     return authority.sign_node(identity.key.public_key(), identity.cluster_id, backdated(now_unix_ms))
 
 
 def renew_from_disk(identity: Identity, raft_folder: Path, now_unix_ms: int) -> None:
-    """Before this voter takes part in consensus; blocking. What fails is logged: the renewal goes on trying."""
+    """Renews an out-of-date certificate before Raft starts. Blocks. Failures are logged; `Renewal` retries."""
     if not is_out_of_date(identity, now_unix_ms) or not (raft_folder / FILE_NAME).exists():
         return
     try:

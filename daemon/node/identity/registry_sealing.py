@@ -1,4 +1,4 @@
-"""Passwords of registries as the store keeps them: sealed under the cluster key, opened by the voter that pulls."""
+"""Seals registry passwords under the cluster key, and opens them on the voter that pulls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps this host's certificate young; what the leader signs is in daemon/node/identity/renewal_plan.py."""
+"""Renews this host's certificate before it expires. The schedule is in renewal_plan.py."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from proto import host_pb2
 logger = logging.getLogger(__name__)
 
 ASK_MS_MAX = 30_000
-SLEEP_MS_MAX = 3_600_000  # the clock is looked at again: it may have been set, or the host suspended
+SLEEP_MS_MAX = 3_600_000  # then the clock is read again: it may have been set, or the host suspended
 
-# Asks a leader to sign; raises what it likes where that fails.
+# Asks a leader to sign, and may raise any exception.
 Ask = Callable[[host_pb2.RenewCertificateRequest], Awaitable[host_pb2.RenewCertificateReply]]
 
 _LEVELS = {
@@ -32,16 +32,16 @@ _LEVELS = {
 
 @dataclass
 class Renewal:
-    """The loop that renews one host's certificate; `problem` is for `fairway status`, empty when all is well.
+    """Runs the renewal loop of one host. `problem` is shown by `fairway status`, and is empty when all is well.
 
-    `ask` reaches a leader, `now_unix_ms` is the wall clock, `random` gives numbers from 0 to 1.
+    `ask` calls a leader, `now_unix_ms` is the wall clock, and `random` returns numbers from 0 to 1.
     """
 
     identity: Identity
     ask: Ask
     now_unix_ms: Callable[[], int]
     random: Callable[[], float]
-    renewed: Callable[[], None] = lambda: None  # called after each swap: channels are made anew
+    renewed: Callable[[], None] = lambda: None  # called after each swap, to recreate channels
     problem: str = ""
 
     async def run(self) -> None:
@@ -64,7 +64,7 @@ class Renewal:
             await trio.sleep(retry_wait_ms(failures, left_ms, self.random()) / 1000)
 
     async def renew(self) -> Exception | None:
-        """One try; returns what went wrong."""
+        """Makes one attempt, and returns its error or None."""
         request = host_pb2.RenewCertificateRequest(request_pem=certificate_request_pem(self.identity.key))
         try:
             with trio.fail_after(ASK_MS_MAX / 1000):

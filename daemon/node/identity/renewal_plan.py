@@ -1,4 +1,4 @@
-"""When a certificate is renewed, how loud a failed try is, and for whom the leader signs: pure."""
+"""Decides when a certificate is renewed, how severe a failure is, and which nodes get the API name. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _JITTER_FRACTION = 1 / 20
 
 
 class Urgency(enum.IntEnum):
-    """How a failed renewal is reported."""
+    """Grades how severely a failed renewal is reported."""
 
     CALM = 0
     WARN = 1
@@ -25,20 +25,22 @@ class Urgency(enum.IntEnum):
 
 
 def renewal_due_unix_ms(begins_unix_ms: int, expires_unix_ms: int, jitter: float) -> int:
-    """At 2/3 of the lifetime, up to 1/20 of it later: `jitter` (0 to 1) spreads hosts that joined at once."""
+    """Returns the time at 2/3 of the lifetime, plus up to 1/20 of it by `jitter` (0 to 1) to spread out hosts."""
     lifetime_ms = expires_unix_ms - begins_unix_ms
     return begins_unix_ms + round(lifetime_ms * (2 / 3 + _JITTER_FRACTION * jitter))
 
 
 def retry_wait_ms(failures: int, left_ms: int, jitter: float) -> int:
-    """The wait after the `failures`-th failure in a row: doubles from RETRY_MS_MIN to RETRY_MS_MAX, never
-    more than a tenth of what is left, at least RETRY_MS_MIN; `jitter` (0 to 1) takes off up to a half."""
+    """Returns the delay after `failures` consecutive failures, which doubles from RETRY_MS_MIN to RETRY_MS_MAX.
+
+    It is capped at a tenth of `left_ms`, and `jitter` (0 to 1) takes off up to half, but never below RETRY_MS_MIN.
+    """
     wait_ms = min(delay_after(failures, RETRY_MS_MIN, RETRY_MS_MAX), max(RETRY_MS_MIN, left_ms // 10))
     return max(RETRY_MS_MIN, round(wait_ms * (1 - jitter / 2)))
 
 
 def urgency(begins_unix_ms: int, expires_unix_ms: int, now_unix_ms: int) -> Urgency:
-    """How near the end is, for who reports a failure."""
+    """Returns the severity of a failed renewal, by how soon the certificate expires."""
     left_ms = expires_unix_ms - now_unix_ms
     lifetime_ms = max(1, expires_unix_ms - begins_unix_ms)
     if left_ms <= 0:
@@ -49,6 +51,9 @@ def urgency(begins_unix_ms: int, expires_unix_ms: int, now_unix_ms: int) -> Urge
 
 
 def has_api_name(cluster: objects.Cluster, role: objects.NodeRole.ValueType) -> bool:
-    """Whether clients take the node for the API. With that name, a worker that gets hold of a voter's address can pose
-    as the cluster. It keeps the name only where health checks may rely on it: until the CA is first replaced."""
+    """Returns whether the node's certificate gets the name by which clients verify the API.
+
+    With it, a worker that takes over a voter's address can pose as the cluster. Workers keep it only where health
+    checks may rely on it: in a cluster that is not strict, until the CA is first replaced.
+    """
     return role == objects.NODE_ROLE_VOTER or not (cluster.strict or len(cluster.authorities) > 1)

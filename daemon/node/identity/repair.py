@@ -1,7 +1,7 @@
-"""Puts damaged files of an identity back from its spare, when the daemon starts. All of it blocks.
+"""Restores damaged identity files from the spare copy when the daemon starts. All calls block.
 
-Older builds change the files and leave the spare as it is. So files that make a sound identity count, whatever the
-spare says, and a spare counts only if it shares the key, the certificate or the membership with them.
+Older builds change the files without updating the spare. So files that form a valid identity win over the spare, and
+a spare is used only if it shares the key, the certificate or the membership with them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 def load_repaired(folder: Path) -> Identity | None:
-    """As `Identity.load`, and sees to it that there is a spare. Raises IdentityBroken."""
+    """Loads the identity, repairing it if needed, and ensures that it has a spare. Raises IdentityBroken."""
     copies = spare.read(folder)
     differing = [name for name, content in copies.items() if _content(folder / name) != content]
     related = any(name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE))
@@ -48,7 +48,7 @@ def load_repaired(folder: Path) -> Identity | None:
 
 
 def keep_copy(folder: Path) -> Path:
-    """Of what can be read of a damaged identity, before any of it is replaced. Raises OSError."""
+    """Copies the readable files of a damaged identity to a new folder, and returns that. Raises OSError."""
     durable.make_folder(kept := damaged.place_for(folder), 0o700)
     for name in (*FILE_MODES, spare.FILE):
         if (content := _content(folder / name)) is not None:

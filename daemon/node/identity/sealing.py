@@ -1,6 +1,6 @@
-"""Secrets in the store: sealed under the cluster key, which only voters hold.
+"""Seals (encrypts) the secrets in the store under the cluster key, which only voters hold.
 
-During a rotation the cluster key is two keys, one after the other. The first seals, and both open.
+During a rotation the cluster key is two concatenated keys. The first seals, and either opens.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ _TAG_BYTES = 16
 
 
 class SealBroken(ValueError):
-    """What was sealed does not open: another key, another context, or changed bytes."""
+    """Sealed data cannot be opened: the key or the context is wrong, or the bytes were changed."""
 
 
 def new_key() -> bytes:
-    """A fresh cluster key of 32 random bytes."""
+    """Returns a new cluster key of 32 random bytes."""
     return secrets.token_bytes(KEY_BYTES)
 
 
@@ -33,17 +33,17 @@ def keys_in(cluster_key: bytes) -> list[bytes]:
 
 
 def seal(key: bytes, plaintext: bytes, context: str) -> bytes:
-    """AES-256-GCM: format byte 1, nonce of 12 bytes, ciphertext with its tag of 16 bytes.
+    """Encrypts with AES-256-GCM. Returns format byte 1, a 12-byte nonce, and the ciphertext with its 16-byte tag.
 
-    `context` says what is sealed; the bytes open under no other, so that one sealed field cannot be put in
-    another's place. The nonce is random: a key serves fewer than 2^32 seals by far.
+    `context` names what is sealed and is required to open it, so that sealed fields cannot be swapped. The nonce is
+    random, which is safe because a key is used far fewer than 2^32 times.
     """
     nonce = secrets.token_bytes(_NONCE_BYTES)
     return _FORMAT + nonce + AESGCM(key[:KEY_BYTES]).encrypt(nonce, plaintext, context.encode())
 
 
 def unseal(key: bytes, sealed: bytes, context: str) -> bytes:
-    """The plaintext. Raises SealBroken."""
+    """Returns the plaintext. Raises SealBroken."""
     if len(sealed) < 1 + _NONCE_BYTES + _TAG_BYTES or sealed[:1] != _FORMAT:
         raise SealBroken(f"cannot open {context}: these are not sealed bytes of a known format")
     nonce, ciphertext = sealed[1 : 1 + _NONCE_BYTES], sealed[1 + _NONCE_BYTES :]

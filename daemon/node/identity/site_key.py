@@ -1,5 +1,7 @@
-"""The key of a host's tunnel between sites. It is derived from the node's key and lasts as long, so that a host that
-was away for any time still gets through to the voters."""
+"""Derives the key of a host's tunnel between sites from its node key.
+
+It lasts as long as the node key, so that a host can reach the voters after any length of downtime.
+"""
 
 from __future__ import annotations
 

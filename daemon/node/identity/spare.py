@@ -1,6 +1,6 @@
-"""A second copy of the files of an identity, in one file with a checksum, from which a damaged one is put back.
+"""Keeps a checksummed copy of the identity files in one file, from which damaged ones are restored.
 
-The keys exist nowhere else: without them, the only voter could not open its own state. All of it blocks.
+The keys exist nowhere else: without them, a sole voter could not open its own state. All calls block.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ FILE = "spare"
 
 
 def write(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Without room there is no spare, rather than one with keys that a rotation has dropped."""
+    """Writes the spare. If that fails, removes it, so that it never keeps keys that a rotation has dropped."""
     if read(folder) == files:
         return
     body = json.dumps({name: base64.b64encode(content).decode() for name, content in files.items()}).encode()
@@ -34,7 +34,7 @@ def write(folder: Path, files: Mapping[str, bytes]) -> None:
 
 
 def read(folder: Path) -> dict[str, bytes]:
-    """Contents by file name; empty where the spare is missing or damaged itself."""
+    """Returns the contents by file name, or nothing if the spare is missing or damaged."""
     try:
         digest, _, body = (folder / FILE).read_bytes().partition(b"\n")
     except OSError:

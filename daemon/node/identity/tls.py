@@ -1,6 +1,6 @@
-"""TLS of this host: contexts for raft and joining, credentials for gRPC; new handshakes see renewals.
+"""Builds TLS contexts for Raft, joining and metrics, and credentials for gRPC. New handshakes see renewals.
 
-TLS 1.3 only on our own sockets, no session tickets: every connection shows its certificate. gRPC's core
+Our own sockets use only TLS 1.3, without session tickets, so every connection presents its certificate. gRPC's core
 chooses 1.2 or 1.3 itself.
 """
 
@@ -20,20 +20,20 @@ NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL, which `ssl` do
 
 
 class NodeTls:
-    """TLS with the identity's certificate as it is at each call; raft's `TlsSource`."""
+    """Implements Raft's `TlsSource`, using the identity's current certificate at each call."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
 
     def server_context(self) -> ssl.SSLContext:
-        """For a listener between nodes: the client must show a certificate of our CA."""
+        """Returns a context for listening to nodes. Clients must present a certificate from our CA."""
         context = self._own_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self._identity.ca_pem.decode())
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """For a connection to a node; the caller compares `peer_node_id` with whom it meant to reach."""
+        """Returns a context for connecting to a node. The caller must check the peer with `peer_node_id`."""
         context = self._own_context(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # nodes are known by id, never by address
         context.verify_mode = ssl.CERT_REQUIRED
@@ -41,27 +41,28 @@ class NodeTls:
         return context
 
     def peer_node_id(self, certificate_der: bytes) -> str:
-        """The node that a verified certificate belongs to. Raises ValueError: another cluster, no node."""
+        """Returns the node id in a verified certificate. Raises ValueError unless it is a node of this cluster."""
         peer = certificates.parse_peer(certificate_der, self._identity.cluster_id)
         if peer.kind is not certificates.PeerKind.NODE:
             raise ValueError(f"{peer.actor} is no node")
         return peer.name
 
     def join_server_context(self) -> ssl.SSLContext:
-        """For the join port: hosts that join have no certificate yet, so none is asked for."""
+        """Returns a context for the join port, which requests no certificate since joining hosts have none."""
         return self._own_context(ssl.PROTOCOL_TLS_SERVER)
 
     def metrics_server_context(self) -> ssl.SSLContext:
-        """For the metrics port: a client shows a certificate of our CA, or none and then a token. The caller checks
-        its dates at each request, and can then tell the client that it has expired."""
+        """Returns a context for the metrics port, where clients present a certificate from our CA or use a token.
+
+        The caller checks the certificate's dates at each request, so it can tell the client that it has expired.
+        """
         context = self.server_context()
         context.verify_mode = ssl.CERT_OPTIONAL
         context.verify_flags |= NO_CHECK_TIME
         return context
 
     def server_credentials(self) -> grpc.ServerCredentials:
-        """For a gRPC server: clients must show a certificate of our CA; each handshake takes the newest
-        certificate of ours."""
+        """Returns gRPC server credentials for mutual TLS. Each handshake uses our newest certificate."""
         shown_generation = self._identity.generation
 
         def newest() -> grpc.ServerCertificateConfiguration:
@@ -78,7 +79,7 @@ class NodeTls:
         )
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
-        """For one gRPC channel, with the certificate of now: make a new channel after a renewal."""
+        """Returns gRPC channel credentials with the current certificate. Open a new channel after a renewal."""
         return grpc.ssl_channel_credentials(
             root_certificates=self._identity.ca_pem,
             private_key=keys.private_key_pem(self._identity.key),
@@ -87,7 +88,7 @@ class NodeTls:
 
     @staticmethod
     def channel_options(node_id: str | None = None) -> Sequence[tuple[str, str]]:
-        """Options for a channel to just that node; None: to any node that serves the API."""
+        """Returns the options for a channel to `node_id`, or with None to any node that serves the API."""
         name = API_NAME if node_id is None else certificates.node_server_name(node_id)
         return (("grpc.ssl_target_name_override", name),)
 

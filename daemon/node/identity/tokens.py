@@ -1,7 +1,7 @@
-"""Join tokens: `fairway-ROLE-ID-SECRET-CA`, all but the role in base 32.
+"""Creates, parses and checks join tokens: `fairway-ROLE-ID-SECRET-CA`, with all but the role in base 32.
 
-The store keeps the secret's hash only; the CA's fingerprint lets a host know the cluster before it trusts
-anything; the role in the text is for the reader, the stored object decides.
+The store keeps only the secret's hash. The CA's fingerprint lets a host verify the cluster before it trusts
+anything. The role in the text is only informative: the stored object decides.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from proto import objects_pb2 as objects
 
 SECRET_BYTES = 20
 VALID_MS_DEFAULT = 24 * 3_600_000
-FIRST_VOTERS_VALID_MS = 3_600_000  # of the token that `fairway init` makes unasked: a voter holds the cluster's keys
+FIRST_VOTERS_VALID_MS = 3_600_000  # for the token from `fairway init`; short, since voters hold the cluster's keys
 USERS_KEPT_MAX = 1_000
 TEXT_CHARACTERS_MAX = 256
 
@@ -32,7 +32,7 @@ _FINGERPRINT_BYTES = 32
 
 @dataclass(frozen=True)
 class ParsedToken:
-    """A token as a person gave it; its repr hides the secret, so that no log can have it."""
+    """Holds the fields of a token. Its repr hides the secret, to keep it out of logs."""
 
     role: objects.NodeRole.ValueType
     token_id: str
@@ -43,7 +43,7 @@ class ParsedToken:
 def create(
     token_id: str, name: str, role: objects.NodeRole.ValueType, expires_unix_ms: int, ca_sha256: bytes
 ) -> tuple[objects.JoinToken, str]:
-    """The object to store and the text to show once; `name` may be empty. Raises Refused: no such role."""
+    """Returns the object to store and the text to show once. `name` may be empty. Raises Refused for a bad role."""
     words = [word for word, value in _ROLE_WORDS.items() if value == role]
     if not words:
         raise Refused("a join token needs a role: voter or worker")
@@ -59,7 +59,7 @@ def create(
 
 
 def parse(text: str) -> ParsedToken:
-    """Raises Refused: not a token, or one that was not copied whole. No message repeats the text."""
+    """Parses a token. Raises Refused if it is invalid or truncated, without quoting it."""
     parts = text.strip().lower().split("-") if len(text) <= TEXT_CHARACTERS_MAX else []
     if not parts or parts[0] != "fairway":
         raise Refused("this is not a join token: one begins with 'fairway-'; `fairway token create` makes one")
@@ -77,10 +77,10 @@ def parse(text: str) -> ParsedToken:
 
 
 def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node_id: str = "") -> str | None:
-    """None where `secret` admits the host `node_id` now, else why not, in words.
+    """Returns an error message unless `secret` admits the host `node_id` now.
 
-    Only who knows the secret learns that a token has expired or was revoked. The hashes are compared in
-    constant time, and for an unknown token a comparison is made too.
+    Only a caller with the secret learns that a token has expired or was revoked. The hashes are compared in constant
+    time, even for an unknown token.
     """
     stored = token.secret_sha256 if token is not None else bytes(32)
     same = hmac.compare_digest(hashlib.sha256(secret).digest(), stored)

@@ -18,7 +18,7 @@ from proto.process.sockets import Sockets
 from proto.rules.addresses import place_text
 
 CONNECT_MS_MAX = 10_000
-EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves
+EXCHANGE_MS_MAX = 45_000  # longer than the timeouts of the relay and the leader
 
 
 class NoLeaderYet(Refused):
@@ -34,11 +34,11 @@ async def ask(
     sockets: Sockets,
     wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
 ) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
-    """One exchange with a join port of the cluster that has, or had, a CA with one of the `known` fingerprints. The
-    reply is empty where the request is not `wanted` after that greeting, in which only verified CAs are left trusted.
+    """Sends one request to the join port of a cluster that has, or had, a CA with one of the `known` fingerprints.
 
-    Where `request.address` is empty it becomes this end of the connection: the address by which this host
-    reaches the cluster. Raises Refused: unreachable, another cluster, refused by it.
+    Returns the reply and the greeting, in which only verified CAs remain trusted. The reply is empty if `wanted`
+    rejects the greeting. An empty `request.address` is set to the connection's local address. Raises Refused if the
+    port is unreachable, belongs to another cluster, or refuses the request.
     """
     place = place_text(host, port)
     try:

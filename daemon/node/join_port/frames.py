@@ -1,4 +1,4 @@
-"""The frames of the join protocol: a length of 4 bytes, big-endian, then that many bytes of protobuf."""
+"""Reads and writes the join protocol's frames: a big-endian length of 4 bytes, then that many bytes of protobuf."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ M = TypeVar("M", bound=Message)
 
 
 class FrameError(ValueError):
-    """What came is no frame of the join protocol, or too large, or was cut short."""
+    """The data is not a frame of the join protocol, is too large, or is truncated."""
 
 
 class NoFrame(FrameError):
@@ -31,7 +31,7 @@ async def send_frame(stream: trio.abc.SendStream, message: Message) -> None:
 
 
 async def receive_frame(stream: trio.abc.ReceiveStream, kind: type[M], size_bytes_max: int) -> M:
-    """Receives one message; never holds more than its length. Raises FrameError, trio.BrokenResourceError."""
+    """Receives one message without reading past its end. Raises FrameError, trio.BrokenResourceError."""
     size_bytes = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES, NoFrame))
     if size_bytes > size_bytes_max:
         raise FrameError(f"a frame of {size_bytes} bytes was announced; {size_bytes_max} are allowed")

@@ -1,1 +1,1 @@
-"""The daemon as a process: systemd, its watchdog, its memory, and one daemon a host."""
+"""Manages the daemon's process: systemd, the watchdog, memory and the single-instance lock."""

@@ -1,4 +1,4 @@
-"""One daemon a host: two would take each other's socket, containers and network."""
+"""Allows only one daemon per host, since two would take over each other's socket, containers and network."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ LOCK_NAME = "fairwayd.lock"
 
 
 def only_daemon(run_folder: Path) -> TextIO:
-    """A lock that the kernel gives back when this process ends, however it ends; keep the file open.
+    """Takes a lock that the kernel releases however this process ends. Keep the returned file open.
 
-    Raises Refused (NOT_POSSIBLE) where another daemon with this run folder lives, or the folder cannot be used.
+    Raises Refused (NOT_POSSIBLE) if another daemon uses this run folder, or the folder is unusable.
     """
     path = run_folder / LOCK_NAME
     try:

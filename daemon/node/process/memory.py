@@ -1,4 +1,4 @@
-"""Gives memory that is free back to the kernel; by itself glibc does so only at the end of a heap."""
+"""Returns freed memory to the kernel, which glibc itself does only at the end of a heap."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import ctypes
 
 import trio
 
-FIRST_S = 3.0  # after the start, whose imports and first plans leave most behind
+FIRST_S = 3.0  # after startup, whose imports and first plans free the most memory
 EVERY_S = 60.0
 HEAPS_MAX = 2
 _M_ARENA_MAX = -8  # malloc.h
 
 
 def share_heaps() -> None:
-    """Before threads start. By itself glibc gives each its own heap, where what it frees is of no use to others."""
+    """Limits malloc arenas, so that threads reuse each other's freed memory. Call it before threads start."""
     if (configure := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         configure(_M_ARENA_MAX, HEAPS_MAX)
 
 
 async def give_back() -> None:
-    """Until cancelled; returns at once with a C library that has no malloc_trim(3)."""
+    """Trims the heap periodically until cancelled. Returns at once if the C library has no malloc_trim(3)."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is None:
         return

@@ -1,4 +1,4 @@
-"""Tells systemd how the daemon is, and has it hold descriptors: sd_notify(3), datagrams to NOTIFY_SOCKET."""
+"""Sends the daemon's status and file descriptors to systemd, as sd_notify(3) datagrams to NOTIFY_SOCKET."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _FIRST_DESCRIPTOR = 3  # sd_listen_fds(3)
 
 
 def notify(state: str, *files: int) -> bool:
-    """Sends `state` ("READY=1"), and descriptors with it; False where systemd did not start the daemon."""
+    """Sends `state` ("READY=1") with the descriptors `files`. Returns False if systemd did not start the daemon."""
     path = os.environ.get("NOTIFY_SOCKET")
     if not path:
         return False
@@ -37,12 +37,12 @@ def notify(state: str, *files: int) -> bool:
 
 
 def booted() -> bool:
-    """Whether systemd runs this host (sd_booted(3))."""
+    """Returns whether this host was booted with systemd (sd_booted(3))."""
     return Path("/run/systemd/system").is_dir()
 
 
 async def host_shuts_down() -> bool:
-    """False also where systemd does not say."""
+    """Returns whether systemd reports that the host is shutting down, or False if unknown."""
     if booted():
         with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
             asked = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
@@ -51,16 +51,16 @@ async def host_shuts_down() -> bool:
 
 
 class DescriptorStore:
-    """FIFOs of tasks that systemd holds open while the daemon is away (FileDescriptorStoreMax= of the unit).
+    """Has systemd keep the FIFOs of tasks open while the daemon is down (the unit's FileDescriptorStoreMax=).
 
-    It gives them to the next daemon, by LISTEN_FDS, which holds them until whoever reads them is done.
+    systemd passes them to the next daemon through LISTEN_FDS, which holds them until their reader is done.
     """
 
     def __init__(self) -> None:
         self._kept: dict[str, int] = _inherited()  # name -> descriptor of this process; -1: systemd alone has it
 
     def keep(self, name: str, file: int) -> None:
-        # Without FDPOLL=0 it would let go of one as soon as all writers have, which is when it is needed.
+        # Without FDPOLL=0, systemd would close a FIFO once all writers have, which is just when it is needed.
         if name not in self._kept and notify(f"FDSTORE=1\nFDNAME={name}\nFDPOLL=0", file):
             self._kept[name] = -1
 
@@ -78,7 +78,7 @@ class DescriptorStore:
 
 
 def _inherited() -> dict[str, int]:
-    """What the service manager passed to this very process; the variables are not for its children."""
+    """Returns the descriptors that systemd passed to this process, and hides them from its children."""
     count, names = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_FDNAMES", "")
     if os.environ.pop("LISTEN_PID", "") != str(os.getpid()) or not count.isdigit():
         return {}
@@ -93,7 +93,7 @@ def _inherited() -> dict[str, int]:
 
 
 def detaching(unit: str, *properties: str) -> list[str]:
-    """Before a command that is to outlive the daemon. Under systemd it becomes a unit of its own."""
+    """Returns the prefix for a command that must outlive the daemon. Under systemd it becomes its own unit."""
     if "INVOCATION_ID" in os.environ and Path("/run/systemd/system").is_dir():
         settings = [f"--property={each}" for each in properties]
         return ["systemd-run", "--quiet", "--collect", f"--unit={unit}", *settings, "--"]

@@ -1,6 +1,7 @@
-"""Feeds systemd's watchdog (WatchdogSec= of the unit) while the event loop, consensus and the watched loops move.
+"""Feeds systemd's watchdog (WatchdogSec=) while the event loop, consensus and the watched loops make progress.
 
-Only what a restart can mend counts. A round that fails, because containerd or the leader is away, has ended in time.
+Only hangs count, since a restart can fix them. An iteration that fails because containerd or the leader is down has
+still ended in time.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ logger = logging.getLogger(__name__)
 ROUND_S_MAX = 180.0  # longer than any call that a round waits for
 FEEDS_PER_LIMIT = 6
 
-_rounds: dict[object, tuple[str, float]] = {}  # under way, one a loop: its name, and when it began
+_rounds: dict[object, tuple[str, float]] = {}  # running iterations, one per loop: name and start time
 
 
 @contextlib.contextmanager
 def watched(name: str) -> Iterator[None]:
-    """Around one round of a loop: where it lasts longer than ROUND_S_MAX, systemd restarts the daemon."""
+    """Wraps one iteration of a loop. If it lasts longer than ROUND_S_MAX, systemd restarts the daemon."""
     key = object()
     _rounds[key] = name, trio.current_time()
     try:
@@ -35,7 +36,7 @@ def watched(name: str) -> Iterator[None]:
 
 
 async def feed(consensus_stalled_s: Callable[[], float]) -> None:
-    """Until cancelled; returns at once where nobody watches this process (sd_watchdog_enabled(3))."""
+    """Feeds the watchdog until cancelled. Returns at once if it is disabled (sd_watchdog_enabled(3))."""
     limit_us, own = os.environ.pop("WATCHDOG_USEC", ""), str(os.getpid())
     if os.environ.pop("WATCHDOG_PID", own) != own or not limit_us.isdigit() or not int(limit_us):
         return

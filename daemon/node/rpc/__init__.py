@@ -1,1 +1,1 @@
-"""gRPC between hosts and for operators: servers, callers, permissions, channels and errors."""
+"""Implements gRPC between hosts and for operators: servers, callers, permissions, channels and errors."""

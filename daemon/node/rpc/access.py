@@ -1,4 +1,4 @@
-"""Lets those call a gRPC method whom proto/rules/callers.py names, and refuses everybody else."""
+"""Admits the callers that proto/rules/callers.py lists for a gRPC method, and refuses all others."""
 
 from __future__ import annotations
 
@@ -39,18 +39,18 @@ _FOR = {
 
 @dataclass(frozen=True)
 class Standing:
-    """What a host knows of its cluster when it is called."""
+    """Holds what a host needs to know about its cluster to authorize a call."""
 
     cluster_id: str | None  # None: it belongs to none, and only root on the host can call it
     node: Callable[[str], objects.Node | None]
-    leads: bool = False  # its word about who was removed is final
-    votes: bool = True  # its own root has a say in the cluster
+    leads: bool = False  # only the leader knows for certain which hosts were removed
+    votes: bool = True  # root on this host may control the cluster
     trust: Trust | None = None
     refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
 
 
 def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Standing) -> Caller:
-    """On whose behalf a method runs. Raises Refused (DENIED) for everyone whom the table does not name."""
+    """Returns the caller on whose behalf the method runs. Raises Refused (DENIED) if its rule does not list them."""
     callers = rule_of(path).callers
     caller = caller_of(context, standing.cluster_id)
     if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
@@ -116,12 +116,12 @@ _caller: ContextVar[Caller] = ContextVar("caller")
 
 
 def admitted_caller() -> Caller:
-    """The caller of the method that runs in this asyncio task. LookupError where no `Gate` let it in."""
+    """Returns the caller of the method in this asyncio task. Raises LookupError if no `Gate` admitted it."""
     return _caller.get()
 
 
 class Gate(grpc.aio.ServerInterceptor):
-    """Stands before every method of a server, those of gRPC's own services as well."""
+    """Authorizes every call to a server, including calls to gRPC's own services."""
 
     def __init__(self, standing: Callable[[], Standing]) -> None:
         """`standing` may raise Refused."""

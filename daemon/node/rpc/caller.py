@@ -1,4 +1,4 @@
-"""Who calls a gRPC method: taken from the connection, never from a message."""
+"""Identifies the caller of a gRPC method from the connection, never from a message."""
 
 from __future__ import annotations
 
@@ -18,35 +18,35 @@ from daemon.node.rpc.trust import OpenCalls
 logger = logging.getLogger(__name__)
 
 CERTIFICATES_CACHED_MAX = 256
-CALLER_KEY = "fairway-caller"  # metadata of a call that a voter passes on to the leader
+CALLER_KEY = "fairway-caller"  # metadata of a call that a voter forwards to the leader
 ORIGIN_KEY = "fairway-origin"  # the same
-BEHALF_KEY = "fairway-on-behalf"  # of a call that another region passes on
+BEHALF_KEY = "fairway-on-behalf"  # of a call that another region forwards
 
 
 @dataclass(frozen=True)
 class Caller:
-    """A peer with a certificate of the cluster, or root on this host (`peer` is None)."""
+    """Identifies a peer with a certificate of the cluster, or root on this host if `peer` is None."""
 
     peer: PeerIdentity | None
-    tenant: str = ""  # that it asks for
+    tenant: str = ""  # as requested in the call's metadata
     origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
-    certificate: x509.Certificate | None = field(default=None, compare=False)  # None where a voter passed the call on
+    certificate: x509.Certificate | None = field(default=None, compare=False)  # None if a voter forwarded the call
     open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
-    region: str = ""  # that it asks for
+    region: str = ""  # as requested in the call's metadata
 
     @property
     def local(self) -> bool:
-        """Through the host's own Unix socket, which only root can open."""
+        """Returns whether the call came through the host's Unix socket, which only root can open."""
         return self.peer is None
 
     @property
     def has_account(self) -> bool:
-        """Whether its rights are in the store, unlike those of root and of operators."""
+        """Returns whether the caller's rights are in the store, unlike those of root and operators."""
         return self.peer is not None and self.peer.kind is PeerKind.ACCOUNT
 
     @property
     def actor(self) -> str:
-        """For Transaction.actor: "operator/anna", "node/ID", "local/root"."""
+        """Returns the value for Transaction.actor: "operator/anna", "node/ID" or "local/root"."""
         return self.peer.actor if self.peer is not None else "local/root"
 
 
@@ -54,9 +54,9 @@ LOCAL_ROOT = Caller(None)
 
 
 def caller_of(context: grpc.aio.ServicerContext[Any, Any], cluster_id: str | None) -> Caller:
-    """The caller of a method. `cluster_id` is None on a host that belongs to no cluster: local calls only.
+    """Returns the caller of a method. Without a `cluster_id`, only local calls are accepted.
 
-    Raises Refused (DENIED): no certificate, one of another cluster, or one that names nobody.
+    Raises Refused (DENIED) if the certificate is missing, is another cluster's, or has no identity.
     """
     if context.peer().startswith("unix:"):
         return LOCAL_ROOT
@@ -82,7 +82,7 @@ def _holder_of(pem: bytes, cluster_id: str) -> Caller:
 
 
 def forwarded_actor(context: grpc.aio.ServicerContext[Any, Any]) -> str:
-    """Who called the voter that passed this call on; empty where the call came directly."""
+    """Returns the original caller of a call that a voter forwarded, or "" for a direct call."""
     return metadata_of(context, CALLER_KEY)
 
 
@@ -91,13 +91,13 @@ def metadata_of(context: grpc.aio.ServicerContext[Any, Any], wanted: str) -> str
 
 
 def origin_of(context: grpc.aio.ServicerContext[Any, Any]) -> str:
-    """The other end's IP address; empty for a Unix socket."""
+    """Returns the peer's IP address, or "" for a Unix socket."""
     scheme, _, place = unquote(context.peer()).partition(":")
     return "" if scheme == "unix" else place.rpartition(":")[0].strip("[]")
 
 
 def require_node(caller: Caller) -> str:
-    """The calling node's id. Raises Refused (DENIED) where no node calls."""
+    """Returns the calling node's id. Raises Refused (DENIED) if the caller is not a node."""
     if caller.peer is None or caller.peer.kind is not PeerKind.NODE:
         raise Refused(f"{caller.actor} is no host; this call is for the cluster's hosts", Kind.DENIED)
     return caller.peer.name

@@ -1,4 +1,4 @@
-"""Refusals as gRPC statuses, and gRPC statuses of other hosts as refusals."""
+"""Converts refusals to gRPC statuses, and the statuses of other hosts to refusals."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KIND = {status: kind for kind, status in STATUS.items()}
 
 
 def details_of(message: str) -> str:
-    """What of a message a status can carry: gRPC replaces what does not fit into its headers by words of its own."""
+    """Truncates a message to fit a status. gRPC would replace an oversized one with an error of its own."""
     if _encoded_bytes(message) <= DETAILS_BYTES_MAX:
         return message
     shown = message[:DETAILS_BYTES_MAX]
@@ -52,18 +52,18 @@ async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -
 
 
 async def abort_as(context: grpc.aio.ServicerContext[Any, Any], answer: grpc.aio.AioRpcError) -> NoReturn:
-    """Ends a call as the one ended that it was passed on by."""
+    """Ends a call with the status of the forwarded call `answer`."""
     trailing = tuple(answer.trailing_metadata() or ()) or ((REFUSAL_CODE, Kind.UNAVAILABLE.value),)
     await context.abort(answer.code(), details_of(answer.details() or ""), trailing)
 
 
 def _encoded_bytes(message: str) -> int:
-    """gRPC writes what is not plain ASCII as three characters a byte."""
+    """Returns the size on the wire, where gRPC percent-encodes each byte that is not printable ASCII."""
     return len(quote(message, safe=string.printable))
 
 
 def refusal(error: grpc.aio.AioRpcError, asked: str) -> Refused:
-    """What another host's answer means for whoever asked here; `asked` names the request in words."""
+    """Converts another host's error to a refusal for the local caller. `asked` describes the request."""
     kind = KIND.get(error.code(), Kind.UNAVAILABLE)
     details = error.details() or error.code().name.lower().replace("_", " ")
     return Refused(details if error.code() in KIND else f"{asked}: {details}", kind)
@@ -82,12 +82,12 @@ _REMOVED_CODE = "removed"
 
 
 def removal() -> Refused:
-    """The answer to a host that was removed. It costs the host all of its tasks."""
+    """Returns the refusal for a host that was removed, which makes that host stop all its tasks."""
     return Refused(_REMOVED_TEXT, Kind.DENIED, _REMOVED_CODE)
 
 
 def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
-    """Whether the answer is that of `removal`."""
+    """Returns whether `error` came from `removal`."""
     if isinstance(error, Refused):
         return error.code == _REMOVED_CODE
     code = next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")

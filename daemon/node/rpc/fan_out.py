@@ -13,7 +13,7 @@ HOSTS_AT_ONCE_MAX = 128
 
 
 async def ask_each(questions: Iterable[T], ask: Callable[[T], Awaitable[None]]) -> None:
-    """Returns when every `ask` has; at most HOSTS_AT_ONCE_MAX run at a time, and each bounds its own time."""
+    """Runs `ask` for each item, at most HOSTS_AT_ONCE_MAX at a time. Each call must have its own timeout."""
     room = trio.CapacityLimiter(HOSTS_AT_ONCE_MAX)
 
     async def one(question: T) -> None:

@@ -1,8 +1,8 @@
-"""Heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
+"""Encodes the heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
 
-A pulse says "I am here, and this is where our stream stands". The leader answers only if the stream has come that far
-at its own end, so a pulse never hides one that is stuck. Without an answer, the host sends its heartbeat on the stream.
-Both datagrams are signed with a key that the leader draws for each session and sends on its stream.
+A heartbeat datagram carries the host's position in the session's stream. The leader answers only if its own end has
+reached that position, so datagrams never hide a stuck stream. Without an answer, the host sends its heartbeat on the
+stream. Both datagrams are signed with a per-session key that the leader sends on the stream.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ import hmac
 import struct
 from typing import NamedTuple
 
-HEARTBEATS_PER_SECOND = 200  # of all hosts, that a leader aims at
-HEARTBEAT_S_MAX = 8  # loads travel with heartbeats, and count for 10 s
+HEARTBEATS_PER_SECOND = 200  # the leader's target, for all hosts together
+HEARTBEAT_S_MAX = 8  # heartbeats carry load figures, which expire after 10 s
 SILENCE_HEARTBEATS_MAX = 3
 KEY_BYTES = 32
 _SIGNATURE_BYTES = 16
@@ -28,15 +28,15 @@ class Pulse(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The rest is as in HostInstruction."""
+    """Holds the leader's answer to a heartbeat datagram. The fields after `number` are as in HostInstruction."""
 
-    number: int  # of the pulse
+    number: int  # of the heartbeat datagram
     cluster_network_revision: int
     leader_unix_ms: int
 
 
 def lengthened_heartbeat_ms(host_count: int) -> int:
-    """For the hosts of a large cluster; 0 in any other."""
+    """Returns the longer heartbeat interval for a large cluster, or 0 for a small one."""
     seconds = min(int(host_count / HEARTBEATS_PER_SECOND + 0.5), HEARTBEAT_S_MAX)
     return seconds * 1000 if seconds > 1 else 0
 
@@ -46,12 +46,12 @@ def write_pulse(key: bytes, node_id: str, pulse: Pulse) -> bytes:
 
 
 def sender_of(data: bytes) -> str:
-    """Whose key `read_pulse` needs; not to be believed before that."""
+    """Returns the claimed node id, which selects the key. Do not trust it until `read_pulse` succeeds."""
     return data[_PULSE.size : -_SIGNATURE_BYTES].decode(errors="replace")
 
 
 def read_pulse(key: bytes, data: bytes) -> Pulse | None:
-    """None unless it was written with this key."""
+    """Decodes a heartbeat datagram, or returns None unless it was signed with `key`."""
     return Pulse(*_PULSE.unpack_from(data)) if _is_signed(key, b"pulse", data) else None
 
 
@@ -60,7 +60,7 @@ def write_answer(key: bytes, answer: Answer) -> bytes:
 
 
 def read_answer(key: bytes, data: bytes) -> Answer | None:
-    """None unless it was written with this key."""
+    """Decodes an answer, or returns None unless it was signed with `key`."""
     return Answer(*_ANSWER.unpack_from(data)) if _is_signed(key, b"answer", data) else None
 
 

@@ -1,4 +1,4 @@
-"""gRPC channels to the other hosts, one a host, authenticated by node id and not by address."""
+"""Keeps one gRPC channel to each other host, authenticated by node id rather than by address."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ OPTIONS: list[tuple[str, int | str]] = [
 
 
 def channel_options(node_id: str, *, far: bool = False) -> list[tuple[str, int | str]]:
-    """`far`: the host is in another site."""
+    """Returns the options for a channel to a host. `far` means that it is in another site."""
     options = dict(OPTIONS) | ({_CONNECT_OPTION: CONNECT_FAR_MS_MAX} if far else {})
     return [*options.items(), ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
@@ -67,17 +67,17 @@ def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
 
 
 class Peers:
-    """Channels by node id; one is replaced where the host's address or our certificate changes."""
+    """Caches channels by node id, and replaces one when the host's address or our certificate changes."""
 
     def __init__(self, credentials: Callable[[], grpc.ChannelCredentials]) -> None:
         self.generation = 0  # rises when channels must be made again
-        self.address_of: AddressOf = as_given  # every method takes a host's private address, and asks this
+        self.address_of: AddressOf = as_given  # maps the private address that each method takes to the one to dial
         self._credentials = credentials
         self._channels: dict[str, tuple[str, grpc.aio.Channel]] = {}
-        self._retired: list[grpc.aio.Channel] = []  # grows by one a host each renewal, every two months
+        self._retired: list[grpc.aio.Channel] = []  # grows by one per host at each renewal, every two months
 
     def channel(self, node_id: str, address: str, port: int) -> grpc.aio.Channel:
-        """The channel to a host; it connects when it is first used. Only from the gRPC thread."""
+        """Returns the channel to a host, which connects on first use. Call it only from the gRPC thread."""
         where, options = self._way(node_id, address, port)
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
@@ -91,7 +91,7 @@ class Peers:
         return place_text(reached, port), channel_options(node_id, far=reached != address)
 
     def reconnect_s_max(self, node_id: str, address: str) -> float:
-        """How long a channel can take to reach a host that is back: its back-off, and then one try."""
+        """Returns how long a channel can take to reach a host that is back: the back-off plus one attempt."""
         is_far = self.address_of(node_id, address) != address
         return (RECONNECT_BACK_OFF_MS_MAX + (CONNECT_FAR_MS_MAX if is_far else CONNECT_MS_MAX)) / 1000
 
@@ -100,7 +100,7 @@ class Peers:
 
     @contextlib.asynccontextmanager
     async def briefly(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
-        """As `host`, on a channel of its own: one that is kept costs a connection and its pings for good."""
+        """Yields a stub like `host` on a temporary channel, since a cached one costs a connection and pings."""
         channel = self._open(*self._way(node_id, address, port))
         try:
             yield HostStub(channel)
@@ -109,23 +109,23 @@ class Peers:
                 await call(channel.close(None))
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
-        """A new channel for another thread, which closes it. Good for the present `generation`."""
+        """Returns a new channel for another thread, which must close it. It is valid for this `generation`."""
         where, options = self._way(node_id, address, port)
         return grpc.secure_channel(where, self._credentials(), options=options)
 
     def foreign_channel(
         self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
     ) -> grpc.aio.Channel:
-        """A new channel to the API of another cluster, which the caller closes."""
+        """Returns a new channel to the API of another cluster. The caller must close it."""
         credentials = grpc.ssl_channel_credentials(ca_pem, key_pem, certificate_pem)
         return grpc.aio.secure_channel(where, credentials, options=foreign_options(connect_s_max))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
-        """The host-to-host service of a host."""
+        """Returns a stub for a host's host-to-host service."""
         return HostStub(self.channel(node_id, address, port))
 
     def renew(self) -> None:
-        """Our certificate or our CAs have changed: channels are made anew at their next use, calls under way go on."""
+        """Retires all channels after our certificate or CAs have changed. Calls in flight continue."""
         self._retired += [channel for _, channel in self._channels.values()]
         self._channels.clear()
         self.generation += 1
@@ -137,13 +137,13 @@ class Peers:
             await call(known[1].close(None))
 
     async def forget_unconnected(self, node_id: str) -> None:
-        """The same, only if it has no connection: gRPC would go on trying every second."""
+        """Closes the channel to a host if it is not connected, since gRPC would keep retrying every second."""
         known = self._channels.get(node_id)
         if known is not None and known[1].get_state() != grpc.ChannelConnectivity.READY:
             await self.forget(node_id)
 
     async def close_retired(self) -> None:
-        """Ends the calls that `renew` has let go on."""
+        """Closes the channels that `renew` retired, which ends their calls."""
         while self._retired:
             await call(self._retired.pop().close(None))
 

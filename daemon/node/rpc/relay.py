@@ -1,4 +1,4 @@
-"""Passes calls on to another host, whatever they stream, with backpressure."""
+"""Forwards unary and streaming calls to another host, with backpressure."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _STREAM = {False: "unary", True: "stream"}
 
 
 def host_method(name: str) -> Method:
-    """Of the service that hosts offer each other."""
+    """Returns the method `name` of the host-to-host service."""
     return Method(HOST.methods_by_name[name], f"/{HOST.full_name}/{name}")
 
 
 def begun(first: Any, receive: Receive) -> Receive:
-    """`first`, and then what is received."""
+    """Returns a Receive that returns `first` and then the messages of `receive`."""
     waiting = [first]
 
     async def received() -> Any:
@@ -31,10 +31,10 @@ def begun(first: Any, receive: Receive) -> Receive:
 
 
 async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Send | None = None, **options: Any) -> Any:
-    """`asked`: the request, or a Receive where the method takes a stream of them. `send` gets the replies of one that
-    streams them; else the reply is returned, and may come before the end of what is asked.
+    """Forwards one call. `asked` is the request, or a Receive if the method takes a stream.
 
-    Raises AioRpcError with the other host's refusal, Refused where it has gone away.
+    Streamed replies go to `send`. Otherwise the reply is returned, possibly before the request stream ends. Raises
+    AioRpcError with the other host's refusal, or Refused if that host is gone.
     """
     streams_in, streams_out = method.descriptor.client_streaming, method.descriptor.server_streaming
     try:
@@ -74,7 +74,7 @@ async def _feed(stream: Any, receive: Receive) -> None:
         try:
             await call(stream.write(message))
         except (grpc.aio.UsageError, grpc.aio.AioRpcError, ConnectionAbortedError):
-            return  # the call has ended; who reads its replies learns why
+            return  # the call has ended; the reader of its replies gets the reason
     try:
         await call(stream.done_writing())
     except (grpc.aio.UsageError, grpc.aio.AioRpcError, ConnectionAbortedError):

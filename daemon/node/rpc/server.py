@@ -1,7 +1,7 @@
-"""The two gRPC servers of a host: the Unix socket for root on it, and the API port for everybody else.
+"""Runs a host's two gRPC servers: the Unix socket for local root, and the API port for everybody else.
 
-Both serve health and reflection. The port takes only connections with a certificate of the cluster. Who may call what
-is in proto/rules/callers.py.
+Both serve health and reflection. The port accepts only connections with a certificate of the cluster.
+proto/rules/callers.py defines who may call what.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ Send = Callable[[Any], Awaitable[None]]
 
 @dataclass(frozen=True)
 class Method:
-    """One rpc as the server sees it."""
+    """Describes one RPC method for the server."""
 
     descriptor: MethodDescriptor
     path: str  # "/fairway.v1.Control/ListNodes"
@@ -81,16 +81,16 @@ class Method:
 
     @property
     def is_stream(self) -> bool:
-        """In either direction."""
+        """Returns whether the method streams in either direction."""
         return self.descriptor.client_streaming or self.descriptor.server_streaming
 
     def is_repeatable(self, request: Any) -> bool:
-        """Whether a second call does no harm."""
+        """Returns whether the call is safe to retry."""
         changes_once = not self.rule.changes or bool(getattr(request, "request_id", ""))
         return changes_once and not self.is_stream
 
 
-# Runs one rpc instead of the service class (to pass it on to the leader): returns False to run it here.
+# Handles one RPC instead of the service class, to forward it to the leader. Returns False to run it locally.
 Redirect = Callable[[Method, Caller, Context, Receive, Send, Any], Awaitable[bool]]
 
 
@@ -100,8 +100,10 @@ def service_handler(
     portal: Portal,
     redirect: Redirect | None = None,
 ) -> grpc.GenericRpcHandler:
-    """The generic handler of all methods of `service`, for a server with a `Gate` (access.py). AttributeError where one
-    is not implemented."""
+    """Returns a handler for all methods of `service`. The server must have a `Gate` (access.py).
+
+    Raises AttributeError if a method is not implemented.
+    """
     handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
     for descriptor in service.methods:
         method = Method.of(descriptor)
@@ -111,7 +113,7 @@ def service_handler(
 
 
 def methods_of(service: ServiceDescriptor, handlers: Sequence[object]) -> dict[str, Callable[..., Any]]:
-    """Each method of `service` by its Python name. ValueError unless exactly one of `handlers` has it."""
+    """Returns the methods of `service` by Python name. Raises ValueError unless each has exactly one handler."""
     methods = {}
     for descriptor in service.methods:
         name = Method.of(descriptor).python_name
@@ -141,7 +143,7 @@ def _handler(
             answer = _answer(error)
             if isinstance(answer, Refused):
                 await abort(context, answer)
-            if isinstance(answer, grpc.aio.AioRpcError):  # another host's own answer to a call that was passed on
+            if isinstance(answer, grpc.aio.AioRpcError):  # another host's answer to a forwarded call
                 await abort_as(context, answer)
             logger.exception("%s failed", method.path)
             await context.abort(grpc.StatusCode.INTERNAL, f"{method.path} failed; fairwayd's log on this host says why")
@@ -159,7 +161,7 @@ def _handler(
 
 
 def _answer(error: Exception) -> Exception:
-    """What to tell the caller: the error itself, or the first answer among those that a nursery has gathered."""
+    """Returns the error to report: the first refusal or RPC error in an exception group, else `error` itself."""
     if isinstance(error, ExceptionGroup):
         leaves = [_answer(each) for each in error.exceptions]
         return next((leaf for leaf in leaves if isinstance(leaf, (Refused, grpc.aio.AioRpcError))), error)

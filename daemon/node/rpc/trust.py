@@ -14,13 +14,13 @@ from proto.rules.callers import rule_of
 from proto.rules.metadata import CA_REPLACED
 from proto.rules.roles import Verb
 
-# Of the admins' methods, all that a certificate of the outgoing CA may still call: the others hand out keys or access.
+# The only admin methods that a certificate from the outgoing CA may call. The others hand out keys or access.
 _DURING_ROTATION = ("StartRotation", "GetRotation", "RemoveNode")
 _CONTROL = "/fairway.v1.Control/"
 
 
 class OpenCalls:
-    """Of the callers that one CA has signed for."""
+    """Tracks the running calls of the callers whose certificates one CA has signed."""
 
     def __init__(self) -> None:
         self._scopes: set[trio.CancelScope] = set()
@@ -28,7 +28,7 @@ class OpenCalls:
 
     @contextlib.contextmanager
     def one_more(self) -> Iterator[None]:
-        """Raises Refused where `end_in` has cut the block short."""
+        """Tracks the block as one call. Raises Refused if `end_in` cuts it short."""
         with trio.CancelScope(deadline=self._deadline_s) as scope:
             self._scopes.add(scope)
             try:
@@ -50,7 +50,7 @@ class Trust:
         self._open: dict[x509.Certificate, OpenCalls] = {}
 
     def admit(self, path: str, certificate: x509.Certificate, *, is_node: bool) -> OpenCalls:
-        """Raises Refused."""
+        """Returns the open calls of the certificate's CA. Raises Refused if that CA is or is being replaced."""
         issuer = self._identity.issuer_of(certificate)
         if issuer is None:
             raise Refused("this certificate is from a CA that has been replaced", Kind.UNAVAILABLE, CA_REPLACED)

@@ -1,1 +1,1 @@
-"""Puts a host together: the parts that features share, and what each feature adds to them."""
+"""Assembles a host from the components that features share and what each feature adds to them."""

@@ -1,4 +1,4 @@
-"""What one feature adds to a host."""
+"""Defines what a feature adds to a host."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from daemon.node.metrics import Collector
 
 @dataclass(frozen=True)
 class Feature:
-    """A handler is an object whose methods are named like those of a gRPC service (daemon/node/rpc/service.py)."""
+    """Lists a feature's loops and hooks. Handlers have methods named like RPCs (daemon/node/rpc/service.py)."""
 
     starts: Sequence[Callable[..., Awaitable[None]]] = ()  # for `nursery.start`: the host's start waits for them
     vital_loops: Sequence[Callable[[], Awaitable[None]]] = ()  # an error in one ends the daemon

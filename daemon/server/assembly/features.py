@@ -1,7 +1,7 @@
-"""Lists the daemon's features in the order of their start.
+"""Lists the daemon's features in start order.
 
-A feature is a function in the `wiring.py` of its room. It yields what it adds on every host,
-and then what it adds on voters.
+A feature is a function in the `wiring.py` of its package. It yields what it adds on every host, and then what it
+adds on voters.
 """
 
 from __future__ import annotations
@@ -48,6 +48,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     access.accounts,
     agent.disk_guard,
     access.oidc,
-    network.regions,  # after accounts, which ends the streams that this passes on
+    network.regions,  # after accounts, which ends the streams that this forwards
     operations.joining,
 )

@@ -1,4 +1,4 @@
-"""A host's way to the leader: its session, and the calls that it passes on."""
+"""Connects a host to the leader, for its session and for the calls that it forwards."""
 
 from __future__ import annotations
 
@@ -63,16 +63,16 @@ class LeaderLink:
         )
 
     def leader(self) -> Leader | None:
-        """By consensus, else by the session."""
+        """Returns the leader according to Raft, or else that of the connected session."""
         return self._known() or (self.connection.leader if self.connection.connected else None)
 
     def other_leader(self) -> Leader | None:
-        """As `leader`, but never this host: its session may outlast its majority."""
+        """Returns the leader unless it is this host, whose session with itself may outlast its majority."""
         leader = self.leader()
         return leader if leader is not None and leader.node_id != self._node_id else None
 
     def leader_moved(self, place: Leader) -> None:
-        """Only the leader of the session is believed, or any host could take its place."""
+        """Records a new address, but only for the session's leader, or any host could take its place."""
         if self.connection.leader is not None and self.connection.leader.node_id == place.node_id:
             self._moved.note(place)
 

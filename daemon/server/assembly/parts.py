@@ -1,4 +1,4 @@
-"""The parts of a host in a cluster that several features use."""
+"""Builds the components of a cluster member that several features share."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ from proto.process.grpc_trio import call
 
 @dataclass(frozen=True)
 class VoterParts:
-    """The shared parts that only a voter has."""
+    """Holds the shared components that only a voter has."""
 
     context: VoterContext
     event_archive: EventArchive
@@ -197,7 +197,7 @@ class Parts:
         )
 
     def container_host(self) -> ContainerHost:
-        """What the agent starts and stops containers by."""
+        """Returns the components that the agent uses to start and stop containers."""
         config, runtime, images, view = self.config, self.runtime, self.images, self.view
         own_files = self._read_own_files if self.voter is not None else None
         return ContainerHost(
@@ -226,7 +226,7 @@ class Parts:
         intake = Intake(voter.store, room, state_folder / INCOMING)
         return VoterParts(
             voter,
-            EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # it goes when the host leaves
+            EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # removed when the host leaves
             AuditIndex(voter.store),
             Recorder(voter, statvfs),
             RegionExchange(voter, Links(voter, self.machine.sockets)),

@@ -1,4 +1,4 @@
-"""Where this host, the leader and the other voters are."""
+"""Looks up the addresses of this host, the leader and the other voters."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 class VoterDirectory:
-    """By the newest state that this host has, else as it remembers them."""
+    """Looks up addresses in this host's newest state, and falls back to those saved with its identity."""
 
     def __init__(self, config: Config, identity: Identity, view: HostView, sockets: Sockets) -> None:
         self._sockets = sockets
@@ -35,15 +35,15 @@ class VoterDirectory:
         self._view = view
 
     def own_address(self) -> str:
-        """By which the others reach this host now."""
+        """Returns the address at which other hosts currently reach this one."""
         membership, own = self._identity.membership, self._identity.node_id
-        # Lazily: this is asked at each heartbeat, and others are looked at only after a change of address.
+        # Lazy, since this runs at each heartbeat and `others` is needed only after an address change.
         viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
         others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))
         return present_address(self._sockets, self._config.host.advertise_address, membership.address, others)
 
     def leader_of(self, member: Member) -> Leader | None:
-        """As consensus knows it."""
+        """Returns the leader according to Raft, or None."""
         status = member.status()
         if status.leader_id is None or not status.quorum:
             return None
@@ -58,7 +58,7 @@ class VoterDirectory:
         return None
 
     def voters(self) -> list[Leader]:
-        """The other ones, which may know who leads; those with a vote first."""
+        """Returns the other voters, which may know the leader. Those that have a vote come first."""
         own = self._identity.node_id
         found = {
             node.meta.id: Leader(node.meta.id, node.address, node.api_port)
@@ -71,7 +71,7 @@ class VoterDirectory:
         return list(found.values())
 
     async def remember_voters(self, member: Member | None) -> None:
-        """Keeps them on disk for the next start, until cancelled."""
+        """Keeps the voters' addresses on disk for the next start, until cancelled."""
         remembered: list[KnownNode] = []
         while True:
             nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]

@@ -1,1 +1,1 @@
-"""What root on a host asks of its own daemon."""
+"""Serves the requests that root on a host sends to its own daemon."""

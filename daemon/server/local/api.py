@@ -1,4 +1,4 @@
-"""What root on a host asks of its own daemon: begin a cluster, join one, say how it is."""
+"""Serves the local API, by which root creates, joins or leaves a cluster and reads the host's status."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ from raft.features import level
 
 
 class Membership(Protocol):
-    """The daemon as this API sees it (fairwayd.py)."""
+    """Declares what this API needs from the daemon (fairwayd.py)."""
 
     @property
     def parts(self) -> Parts | None: ...
@@ -73,26 +73,26 @@ class Membership(Protocol):
     def copy_problem(self) -> str: ...
 
     async def wait_started(self) -> None:
-        """Returns when no part in a cluster is being started from what is on disk."""
+        """Waits until no cluster membership is being started from the files on disk."""
 
     async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
         """Starts everything that runs in a cluster."""
 
     async def wait_left(self) -> None:
-        """Returns when nothing runs any more that belongs to a cluster."""
+        """Waits until everything that runs in a cluster has stopped."""
 
     async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
-        """Ends this host's part in the cluster, changes what is on disk, begins it again."""
+        """Stops this host's cluster components, runs `change` on the files on disk, and starts them again."""
 
 
 logger = logging.getLogger(__name__)
 
 _INSIDE = ("starting", "member")  # phases
-START_S_MAX = 20.0  # for a start or a removal that is under way, before one is told to try again
+START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
 
 class LocalApi:
-    """The Local service."""
+    """Implements the Local gRPC service."""
 
     def __init__(self, config: Config, membership: Membership, machine: Machine) -> None:
         self._machine = machine
@@ -144,12 +144,12 @@ class LocalApi:
         return _joined((await self._membership.enter(identity, None)).identity, warnings)
 
     async def keep_joining(self) -> None:
-        """Has this host join by `[join] addresses` whenever it is in no cluster, until cancelled."""
+        """Joins through `[join] addresses` whenever this host is in no cluster, until cancelled."""
         await self._auto_join.run(self._wait_outside, self._join_by_itself)
 
     async def _wait_outside(self) -> str:
         while True:
-            async with self._changing:  # what a command under way has written is no earlier state
+            async with self._changing:  # do not mistake a running command's files for an earlier state
                 if self._membership.phase not in _INSIDE:
                     return await trio.to_thread.run_sync(self._obstacle)
             await self._membership.wait_left()
@@ -169,7 +169,7 @@ class LocalApi:
             logger.warning("%s", warning)
 
     def _add_labels(self, labels: MutableMapping[str, str]) -> None:
-        """Those of the settings; a command's own win."""
+        """Adds the labels from the configuration. Those already in `labels` take precedence."""
         labels.update({**labels_in(self._config.join.labels), **labels})
 
     async def _join(
@@ -181,7 +181,7 @@ class LocalApi:
         return await join_cluster(self._config, request, description, clock.unix_ms(), sockets, before_saving)
 
     async def _may_join_again(self, request: control.JoinClusterRequest) -> bool:
-        """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""
+        """Returns whether this member has no leader and the token is for its cluster, as after a restore elsewhere."""
         parts = self._membership.parts
         if parts is None or parts.link.connection.connected:
             return False
@@ -197,7 +197,7 @@ class LocalApi:
             return False
 
     async def _join_again(self, request: control.JoinClusterRequest) -> None:
-        """With the key that the host has, so it stays the same node; containers go on."""
+        """Rejoins with the host's existing key, so that it stays the same node. Containers keep running."""
         await self._join(request)
         await trio.to_thread.run_sync(set_aside, self._config.host.state_folder / "raft")
 
@@ -272,7 +272,7 @@ class LocalApi:
     async def _require_free_ports(self, what: str) -> None:
         try:
             taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
-        except KernelRefused:  # it does not tell who listens: then the ports themselves do, a little later
+        except KernelRefused:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
         if taken:
             raise Refused(
@@ -294,8 +294,11 @@ class LocalApi:
             )
 
     async def _require_settled(self, what: str) -> None:
-        """A member that is just starting has no part in its cluster yet, and is no new host for that: what begins
-        anew would take away the state that is being read. Nor is a removed host, until it has cleaned up."""
+        """Waits for a start or removal in progress. Raises Refused if it lasts, or the identity is another host's.
+
+        A starting member looks like a new host, but treating it as one would delete the state that is being read. A
+        removed host is not new either until it has cleaned up.
+        """
         if problem := self._membership.copy_problem:
             raise Refused(f"cannot {what} on this host: {problem}", Kind.NOT_POSSIBLE)
         with trio.move_on_after(START_S_MAX):
@@ -347,7 +350,7 @@ class LocalApi:
         return reply
 
     def _member(self, what: str, nodes: Collection[str] = ()) -> Parts:
-        """This host's part in its cluster. `nodes`: whom the caller asks about, if not this host alone."""
+        """Returns this member's components. Raises Refused without a cluster, or if `nodes` names another host."""
         parts = self._membership.parts
         if parts is None:
             raise Refused(f"cannot {what}: this host belongs to no cluster", Kind.NOT_POSSIBLE)
@@ -389,7 +392,7 @@ def _consensus_problem(parts: Parts) -> str:
 
 
 def _still_a_member(parts: Parts) -> Refused:
-    """For a restore, which would discard a state that is in use."""
+    """Returns the refusal for a restore that would discard a state in use."""
     membership, raft = parts.identity.membership, parts.config.host.state_folder / "raft"
     if parts.voter is not None and not parts.places.voters():
         advice = (
@@ -406,7 +409,7 @@ def _still_a_member(parts: Parts) -> Refused:
 
 
 def _describe_newcomer(system: System) -> objects.NodeDescription:
-    """With the networks that the cluster's address pools would hide."""
+    """Describes the host with its routes, so that the cluster can check them against its address pools."""
     description = system.describe()
     for network in system.networks():
         description.routes.add(cidr=network.cidr, device=network.device)

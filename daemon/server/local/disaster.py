@@ -1,4 +1,4 @@
-"""What root does on one host after a disaster: restore a backup, recover a survivor."""
+"""Runs disaster recovery on one host: restores a backup, or recovers a surviving voter."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class Reentry(Protocol):
-    """The daemon as this API sees it (fairwayd.py)."""
+    """Declares what this API needs from the daemon (fairwayd.py)."""
 
     @property
     def parts(self) -> Parts | None: ...
@@ -46,11 +46,11 @@ class Reentry(Protocol):
     def lost_identity(self) -> LostIdentity: ...
 
     async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
-        """Ends this host's part in the cluster, changes what is on disk, begins it again."""
+        """Stops this host's cluster components, runs `change` on the files on disk, and starts them again."""
 
 
 class LocalDisaster:
-    """Part of the Local service; the caller makes sure that one call runs at a time."""
+    """Implements Restore and Recover of the Local service. The caller must run one call at a time."""
 
     def __init__(self, config: Config, membership: Reentry, machine: Machine) -> None:
         self._machine = machine
@@ -58,7 +58,10 @@ class LocalDisaster:
         self._membership = membership
 
     async def restore(self, receive: Receive) -> control.RestoreReply:
-        """On a host without a cluster, or in place on one that has lost its state; see daemon/operations/backup/cluster/restore.py."""
+        """Restores a backup on a host without a cluster, or in place on one that has lost its state.
+
+        See daemon/operations/backup/cluster/restore.py.
+        """
         folder = self._config.host.state_folder / "incoming"
         description = await trio.to_thread.run_sync(self._machine.system.describe)
         try:
@@ -102,7 +105,7 @@ class LocalDisaster:
     async def _prepare_in_place(
         self, request: control.RestoreRequest, backup: BinaryIO
     ) -> tuple[Place | None, list[str]]:
-        """Nothing on a new host. Also returns what else the restore would lose. Raises Refused, OSError."""
+        """Returns this host's place in the backup (None if new) and data-loss warnings. Raises Refused, OSError."""
         parts, lost = self._membership.parts, self._membership.lost_identity
         if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost.is_lost)):
             raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
@@ -128,7 +131,7 @@ class LocalDisaster:
         write()
 
     async def recover(self, request: control.RecoverRequest) -> control.RecoverReply:
-        """On a voter that has lost its majority for good; see daemon/operations/backup/cluster/recover.py."""
+        """Recovers a voter that has lost its majority for good; see daemon/operations/backup/cluster/recover.py."""
         parts = self._membership.parts
         if parts is None or parts.voter is None:
             raise Refused("cannot recover: this host is no voter of a cluster", Kind.NOT_POSSIBLE)
@@ -145,7 +148,7 @@ class LocalDisaster:
 
 
 async def _load_files(parts: Parts, backup: BinaryIO) -> None:
-    """The cluster is restored by then: what fails here is logged, and the next deploy sends the files again."""
+    """Loads the backup's project files. Failures are only logged, since the next deploy sends the files again."""
     try:
         await parts.file_archives.load(backup)
     except (RuntimeFailure, OSError) as error:
@@ -153,7 +156,7 @@ async def _load_files(parts: Parts, backup: BinaryIO) -> None:
 
 
 async def _received(receive: Receive, file: BinaryIO) -> control.RestoreRequest:
-    """The first message, without data; all data is in `file`."""
+    """Writes the streamed data to `file`, and returns the first message without its data."""
     first: control.RestoreRequest | None = None
     size_bytes = 0
     while (message := await receive()) is not None:
@@ -169,7 +172,7 @@ async def _received(receive: Receive, file: BinaryIO) -> control.RestoreRequest:
 
 
 def set_aside(raft_folder: Path) -> None:
-    """Consensus state that belongs to no cluster of this host's any more; it is kept once, for a person."""
+    """Renames obsolete Raft state to raft.removed for inspection, replacing any earlier copy."""
     if raft_folder.exists():
         kept = raft_folder.with_name("raft.removed")
         shutil.rmtree(kept, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""This host leaves its cluster: the leader removes it, or it is the whole cluster, which then ends."""
+"""Takes this host out of its cluster: the leader removes it, or the cluster ends if it is the only host."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from spec.words import plural
 
 logger = logging.getLogger(__name__)
 
-LEADER_S_MAX = 20.0  # to find one, and for this host to hand over before
+LEADER_S_MAX = 20.0  # to find a leader, including a transfer of leadership from this host
 ATTEMPT_S_MAX = 8.0  # the removal of a voter is a change of its own
-REMOVED_S_MAX = 15.0  # until the leader's word of the removal is here
+REMOVED_S_MAX = 15.0  # until the leader's notice of the removal arrives
 _PAUSE_S = 0.2
 
 
 async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
-    """When it returns, the host's part in the cluster is ending; what to tell. Raises Refused: nothing was changed."""
+    """Starts leaving the cluster, and returns a message for the user. Raises Refused if nothing was changed."""
     voter = parts.voter
     if voter is not None and len(voter.store.table(objects.Node)) == 1:
         if not request.force:
@@ -78,7 +78,7 @@ async def _leave_without_state(parts: Parts, voter: VoterContext, request: leavi
 
 
 async def _let_another_lead(voter: VoterContext) -> None:
-    """Two hosts have one vote, which is this one's then: the other gets one first, and takes ours when it leads."""
+    """Transfers leadership. If this host has the only vote, as with two hosts, it first gives another host one."""
     status = voter.member.status()
     if len(status.voters) == 1:
         nodes = voter.store.table(objects.Node)
@@ -103,7 +103,7 @@ async def _let_another_lead(voter: VoterContext) -> None:
 
 
 async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
-    """Raises Refused, UNAVAILABLE where there is no leader just now."""
+    """Asks the leader to remove this host. Raises Refused, with UNAVAILABLE if there is no leader now."""
     leader = parts.link.connection.leader
     if leader is None or leader.node_id == parts.identity.node_id:
         raise Refused(parts.link.connection.error or "no leader is known", Kind.UNAVAILABLE)

@@ -1,4 +1,4 @@
-"""A host that was in a cluster, and whose identity is damaged or gone. It waits for an operator. All of it blocks."""
+"""Handles a former member whose identity is damaged or missing, and which waits for an operator. All calls block."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class LostIdentity:
-    """`damage`: why the identity on disk cannot be used; empty if it can, or there is none."""
+    """Detects a lost identity. `damage` says why the one on disk is unusable, and is empty if it is fine or absent."""
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.damage = ""
@@ -39,11 +39,11 @@ class LostIdentity:
         return identity
 
     def is_lost(self) -> bool:
-        """Of a host that is in no cluster now. One that has left its cluster has no saved view."""
+        """Returns whether a host outside any cluster lost its identity. One that left has no saved view."""
         return bool(self.damage) or (self._state / saved_view.WHOLE_FILE).exists()
 
     def problem(self) -> str:
-        """With the way back; empty unless it `is_lost`."""
+        """Returns the cause and how to recover, or "" unless `is_lost`."""
         return with_advice(self.cause(), self.advice()) if self.is_lost() else ""
 
     def cause(self) -> str:
@@ -56,14 +56,13 @@ class LostIdentity:
         return identity_advice(self.name(), min(addresses, default=""), was_alone)
 
     def name(self) -> str:
-        """That its node had, as far as can be told."""
+        """Returns the best guess at this host's former node name."""
         if (own := self._nodes()[0]) is not None:
             return own.meta.name
         return self._config.host.name or node_name_from_hostname(self._machine.system.hostname())
 
     def make_way(self) -> None:
-        """Before an attempt to get a new identity. A key that can be read stays, and with it the node's id.
-        Raises OSError."""
+        """Prepares for a new identity. A readable key is kept, and with it the node id. Raises OSError."""
         if not self.damage:
             return
         if not self._copied:
@@ -77,7 +76,7 @@ class LostIdentity:
                 key.unlink()
 
     def set_state_aside(self) -> None:
-        """Before a new identity is saved: the log and the view belong to the old one. Raises OSError."""
+        """Sets aside the old identity's Raft state and removes its view, before a new one is saved. Raises OSError."""
         if self.is_lost():
             if kept := damaged.set_aside(self._state / "raft"):
                 logger.warning("the state that this host had under its old identity is kept in %s", kept)
@@ -85,7 +84,7 @@ class LostIdentity:
                 (self._state / name).unlink(missing_ok=True)
 
     def give_up(self) -> None:
-        """The host is a new one afterwards. Raises OSError."""
+        """Sets aside the identity and the state, which makes this a new host. Raises OSError."""
         self.set_state_aside()
         damaged.set_aside(self._config.identity_folder)
         self.forget()
@@ -94,7 +93,7 @@ class LostIdentity:
         self.damage, self._copied = "", False
 
     def _nodes(self) -> tuple[Node | None, list[Node]]:
-        """This host and the others, by its saved view."""
+        """Returns this host's node and the other nodes, from the saved view."""
         view = HostView()
         view.restore(*saved_view.SavedView(self._state).load())
         here = [each for each in view.nodes if each.address and self._machine.sockets.is_own_address(each.address)]

@@ -1,8 +1,8 @@
-"""A voter whose database is damaged or empty: it fetches the state again, or else may be restored in place.
+"""Repairs a voter whose database is damaged or empty: it fetches the state again, or may be restored in place.
 
-Beginning with an empty folder is safe at any time. A vote belongs to one log (raft/guard.py), so the new log neither
-votes nor counts for a majority until a leader has removed this member, sent it the state and added it again. It helps
-only if the other voters have a leader, and until then the damaged files stay in place, for `fairway recover`.
+Starting with an empty folder is always safe. A vote belongs to one log (raft/guard.py), so the new log neither votes
+nor counts for a majority until a leader has removed this member, sent it the state and added it again. That needs a
+leader among the other voters. Until there is one, the damaged files stay in place for `fairway recover`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ REPAIRS_MAX = 3  # by one process: a disk that keeps damaging the file must not 
 
 
 class Repairs:
-    """`reenter`: as Fairwayd's. `changing`: held by whoever changes the host's membership."""
+    """Replaces a damaged Raft state. `reenter` is Fairwayd's; `changing` is the lock for membership changes."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Repairs:
             await beat.sleep(POLL_INTERVAL_S)
 
     async def repair(self, parts: Parts) -> None:
-        """Ends `parts`, so it must not run among them."""
+        """Sets the damaged state aside and restarts. This stops `parts`, so it must not run in their nursery."""
 
         async def set_aside() -> None:
             kept = await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
@@ -112,7 +112,7 @@ def _name(parts: Parts, node_id: str) -> str:
 
 
 async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:
-    """By node id, of the others that answer."""
+    """Returns the Raft status of each other voter that answers, by node id."""
     answers: dict[str, RaftMember] = {}
 
     async def ask(voter: Leader) -> None:

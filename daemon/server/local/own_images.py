@@ -1,4 +1,4 @@
-"""The images in this host's own containerd: what `image ls` shows where no leader can be asked."""
+"""Lists the images in this host's containerd, for `image ls` when no leader is reachable."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ from runtime.runtime import Runtime
 async def own_images(
     runtime: Runtime, known: Iterable[objects.Image], node_id: str, *, with_project_files: bool
 ) -> control.ListImagesReply:
-    """`known`: the cluster's images as this host has last heard of them. containerd has those of tenants only by
-    digest. Raises Refused where containerd does not answer."""
+    """Returns this host's images. Raises Refused if containerd does not answer.
+
+    `known` has the cluster's images from the view. It names tenants' images, which containerd has only by digest.
+    """
     try:
         held = await runtime.images.list()
     except RuntimeFailure as error:

@@ -36,7 +36,7 @@ STEADY_S = 10.0  # after which a process counts as working
 
 
 class _Place(NamedTuple):
-    """What a running process cannot change."""
+    """Holds the settings that cannot change without restarting the process."""
 
     host: str
     address: str
@@ -54,7 +54,7 @@ class WebPageAgent:
         self._problem = ""
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Starts, restarts and stops the process as the settings change, until cancelled."""
         while True:
             place = self._place()
             async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Turning the web page on and off. Pure."""
+"""Plans turning the web page on and off. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NETWORKS_MAX = 256
 
 
 def plan_web_page(draft: Draft, request: SetWebPageRequest) -> None:
-    """Raises Refused."""
+    """Sets or clears the cluster's web page in `draft`. Raises Refused."""
     before = cluster_of(draft.store)
     after = draft.edit(before)
     after.ClearField("web_page")

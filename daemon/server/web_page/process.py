@@ -1,4 +1,4 @@
-"""The process that serves the web page. It takes orders on its standard input, and ends when that closes."""
+"""Runs the web page's process, which reads its configuration from standard input and exits when that closes."""
 
 from __future__ import annotations
 
