@@ -1,1 +1,1 @@
-"""Who may do what: accounts and their rights, and the one place where every call of the control API is decided."""
+"""Manages accounts and their rights, and authorises every call of the control API."""

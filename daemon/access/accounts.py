@@ -51,7 +51,7 @@ def public(account: Account) -> Account:
 
 
 def listed(store: Store) -> list[Account]:
-    """Without secrets. The first admin is there although no account stands for it."""
+    """Returns all accounts without their secrets. The first admin is listed even if it has no stored account."""
     accounts = [*store.table(Account)]
     if store.table(Account).unique("name", FIRST_OPERATOR) is None:
         accounts.append(_unrecorded_operator(store, FIRST_OPERATOR))
@@ -59,8 +59,8 @@ def listed(store: Store) -> list[Account]:
 
 
 def find_account(store: Store, text: str, *, any_operator: bool = False) -> Account:
-    """By NAME, KIND/NAME or id. The first admin, or `any_operator` as operator/NAME, needs no stored account and has
-    no id then."""
+    """Finds an account by NAME, KIND/NAME or id. The first admin needs no stored account, nor does operator/NAME
+    with `any_operator`; the result then has no id."""
     table = store.table(Account)
     kind, _, name = text.rpartition("/")
     account = table.unique("name", text) or table.unique("name", name) or table.get(name)
@@ -114,7 +114,7 @@ def check_grant(store: Store, grant: Grant) -> None:
 
 
 def grant_warnings(store: Store, grant: Grant) -> list[str]:
-    """What an admin may not expect of a grant."""
+    """Returns warnings about effects of a grant that an admin may not expect."""
     warnings = strictness_warnings(store, [grant])
     if grant.role == ROLE_ADMIN and grant.tenant:
         warnings.append("within a tenant, an admin is a developer who can also read the tenant's audit log")
@@ -124,7 +124,7 @@ def grant_warnings(store: Store, grant: Grant) -> list[str]:
 def plan_create(
     draft: Draft, request: api.CreateAccountRequest, actor: str, revocation_key: bytes
 ) -> api.CreateAccountReply:
-    """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
+    """Creates a user with an invitation, or a token. It may take over the name of an account that is not in use."""
     store = draft.store
     if request.kind not in (Account.KIND_USER, Account.KIND_TOKEN):
         raise Refused("only users and tokens can be created")
@@ -177,7 +177,7 @@ def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_
 def voters_of(
     store: Store, address: Callable[[objects.Node], str] = lambda node: node.public_address or node.address
 ) -> list[api.VoterAddress]:
-    """Hosts with a join port; first those that are up and have a vote."""
+    """Returns the addresses of voter-role hosts with a join port, those that are up and have a vote first."""
     nodes = [node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER and node.join_port]
     nodes.sort(key=lambda node: (node.state != objects.NODE_STATE_READY, not node.voter, node.meta.name))
     return [
@@ -191,7 +191,7 @@ def is_valid_address(address: api.VoterAddress) -> bool:
 
 
 def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.Ticket:
-    """How to find and recognise the cluster; `given` are addresses in place of the voters' own."""
+    """Returns a ticket for finding and authenticating the cluster. `given` replaces the voters' own addresses."""
     voters = voters_of(store)
     ticket = api.Ticket(ca_sha256=ca_fingerprint(load_certificate(cluster_of(store).ca_certificate_pem)))
     for address in given:

@@ -1,4 +1,4 @@
-"""Whether a caller may call a method, and in which tenants the call acts. Pure."""
+"""Decides whether a caller may call a method, and in which tenants the call acts. Pure."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from spec.app import DEFAULT_TENANT, app_name_problem
 
 @dataclass(frozen=True)
 class Access:
-    """What one call may reach."""
+    """Describes the rights of one call and the tenants that it may reach."""
 
     rights: Rights
     verb: Verb
     tenant: str = DEFAULT_TENANT  # in which it creates objects
     confined: bool = False  # to that tenant
     hidden: frozenset[str] = frozenset()  # tenants that it does not reach, where it is not confined
-    isolated: bool = False  # `tenant` is
+    isolated: bool = False  # whether `tenant` is isolated
 
     @property
     def is_unlimited(self) -> bool:
@@ -33,24 +33,25 @@ class Access:
 
     @property
     def sees_hosts(self) -> bool:
-        """Whether the call may probe from and to hosts and external addresses, and hear what their kernels hold."""
+        """Returns whether the call may probe from and to hosts and external addresses, and read their kernel state."""
         return self.rights.has(Verb.VIEW)
 
     def reaches(self, tenant: str) -> bool:
         return tenant == self.tenant if self.confined else tenant not in self.hidden
 
     def tenant_of(self, stored: Any) -> str:
-        """Images and registries that name no tenant are shared by all that are not isolated."""
+        """Returns an object's tenant. Images and registries without one are shared by all non-isolated tenants."""
         if isinstance(stored, objects.Image | objects.Registry) and not (stored.meta.tenant or self.isolated):
             return self.tenant
         return tenant_of(stored)
 
 
 def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "") -> Access:
-    """`asked`: the tenant in the call's metadata. `named`: one that the request itself names. Raises Refused.
+    """Authorises a call. `asked` is the tenant in its metadata, `named` the one in the request. Raises Refused.
 
-    A caller with cluster-wide rights who asks for no tenant reaches all that are not isolated, as before there were
-    roles."""
+    A caller with cluster-wide rights who asks for no tenant reaches all non-isolated tenants, as before roles
+    existed.
+    """
     verb = rule.verb
     if rule.scope is Scope.CLUSTER:
         if not rights.has(verb):

@@ -10,7 +10,7 @@ from raft.transaction import TransactionBuilder
 
 
 def sign_revisions(builder: TransactionBuilder, store: Store, actor: str) -> None:
-    """For `service history`: each version of a service that `builder` makes."""
+    """Sets the actor of each service version that `builder` creates, for `service history`."""
     for change in builder.changes(store.get, ("services",)):
         before, after = cast(Service | None, change.before), cast(Service | None, change.after)
         if after is not None and (before is None or before.generation != after.generation):

@@ -1,4 +1,4 @@
-"""One call of the control API: all that its handler has of the cluster."""
+"""Defines `Call`, through which a handler of the control API reads and changes the cluster."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Auditor(Protocol):
 
 @dataclass(frozen=True, kw_only=True)
 class Call(VoterContext):
-    """This voter as one caller may use it: `store` holds only what the caller may see, and every write is checked."""
+    """Gives one caller access to this voter: `store` holds only what it may see, and every write is checked."""
 
     method: Method
     caller: Caller
@@ -49,7 +49,7 @@ class Call(VoterContext):
 
     @cached_property
     def access(self) -> Access:
-        """As it was when the call began. Raises Refused where the caller may not call the method."""
+        """Returns the caller's access at the start of the call. Raises Refused if it may not call the method."""
         return self.access_now()
 
     def access_now(self) -> Access:
@@ -63,16 +63,16 @@ class Call(VoterContext):
 
     @property
     def tenant(self) -> str:
-        """In which the call creates objects."""
+        """Returns the tenant in which the call creates objects."""
         return self.access.tenant
 
     @property
     def is_for_tenant(self) -> bool:
-        """Whether what it creates serves only its tenant, rather than the cluster."""
+        """Returns whether what the call creates serves only its tenant, rather than the cluster."""
         return self.access.confined or not self.access.rights.is_admin
 
     def in_tenant(self, tenant: str) -> Call:
-        """For a request that may name a tenant itself; empty where it does not."""
+        """Returns the call for the tenant that the request names, or unchanged if `tenant` is empty."""
         return replace(self, named_tenant=tenant) if tenant else self
 
     @cached_property
@@ -85,7 +85,7 @@ class Call(VoterContext):
         return await super().current_store()
 
     def entering(self, task: objects.Task, debug: bool = False) -> objects.Task:
-        """The task, for a call that runs something in it or reads from it. Raises Refused."""
+        """Returns the task if the caller may run something in it or read from it. Raises Refused."""
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
 
@@ -106,8 +106,8 @@ class Call(VoterContext):
         await self.leading().writer.commit(unless_revoked, self.actor)
 
     async def audit(self, *subjects: Any) -> None:
-        """Before an action that writes nothing to the store, with the objects that it acts on. Raises Refused,
-        also where the caller lacks the call's right on one of them."""
+        """Records an action on `subjects` that writes nothing to the store; call it before acting. Raises Refused,
+        also if the caller lacks the call's right on one of them."""
         check_action(self.access, subjects)
         if self.auditor is not None:
             await self.auditor.record_action(self, subjects)
@@ -116,7 +116,7 @@ class Call(VoterContext):
         return self.leading().writer.has_committed(request_id)
 
     async def dry_run(self, plan: Plan[R]) -> R:
-        """The value that `commit` would give, or its refusal."""
+        """Returns the value that `commit` would return, or raises its refusal, without committing."""
         await self.current_store()
         return self._checked(plan, Draft(self.member.store, clock.unix_ms(), new_id))[1]
 

@@ -25,7 +25,7 @@ from spec.app import app_name_problem
 
 
 def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> CheckAccessReply:
-    """`store`: the whole one. The answer is the same for what the caller cannot see and what does not exist."""
+    """Checks an action against the unfiltered `store`. Hidden and missing objects get the same answer."""
     rule = _rule(request.action)
     reply = CheckAccessReply(verb=rule.verb.value)
     try:
@@ -43,7 +43,7 @@ def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> C
 
 
 def _admit(store: Store, rights: Rights, rule: Rule, request: CheckAccessRequest) -> Access:
-    """As `admit`, whose refusal can only guess the app."""
+    """Calls `admit`, and refines its refusal, which can only guess the app."""
     try:
         return admit(store, rights, rule, request.tenant)
     except Refused as refused:
@@ -66,7 +66,7 @@ def _rule(action: str) -> Rule:
 
 
 def _check_within_tenant(store: Store, access: Access, named: str) -> str:
-    """For a caller who has the verb in some apps only. Raises Refused; returns a limit to mention."""
+    """Checks a caller who has the verb in some apps only. Returns a limit to mention. Raises Refused."""
     rights, verb, tenant = access.rights, access.verb, access.tenant
     grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
     if not named:

@@ -1,4 +1,4 @@
-"""Which client certificates can be renewed, for how long, and when; and which keys their accounts have. Pure."""
+"""Decides whether, when and for how long client certificates are renewed, and records accounts' keys. Pure."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ KEYS_MAX = 16
 
 
 def renewed_end_unix_ms(account: Account | None, now_unix_ms: int) -> int | None:
-    """When a certificate that is renewed now would expire. None: the holder must present a token or log in again.
+    """Returns when a certificate renewed now would expire; None if the holder must present a token or log in again.
 
-    `account` is None for an operator that has none."""
+    `account` is None for an operator that has none.
+    """
     if account is not None and account.kind not in (Account.KIND_USER, Account.KIND_OPERATOR):
         return None
     end_unix_ms = now_unix_ms + OPERATOR_LIFETIME_DAYS * DAY_MS
@@ -37,7 +38,7 @@ def renewed_end_unix_ms(account: Account | None, now_unix_ms: int) -> int | None
 
 
 def is_due(certificate: x509.Certificate, signer: x509.Certificate, new_end_unix_ms: int, now_unix_ms: int) -> bool:
-    """`signer`: the CA that signs new certificates."""
+    """Returns whether the certificate should be renewed now. `signer` is the CA that signs new certificates."""
     try:
         check_issued_by(certificate, signer, now_unix_ms)
     except ValueError:
@@ -55,13 +56,13 @@ def account_of(store: Store, peer: PeerIdentity) -> Account | None:
 
 
 def knows_key(account: Account, key: PublicKey) -> bool:
-    """Whether the cluster itself certified `key`, which a stolen CA cannot fake."""
+    """Returns whether the cluster itself certified `key`, which a stolen CA cannot fake."""
     return public_key_sha256(key) in (account.public_key_sha256, *account.renewed_keys_sha256)
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
-    """Whether a renewal would put a key on record, as a rotation of the CA needs: that of the first operator, of one
-    whose voter was lost too early, or any that is newer than a restored backup."""
+    """Returns whether a renewal would record the key, which a CA rotation needs. That applies to the first operator,
+    to one whose voter was lost too early, and to any key that is newer than a restored backup."""
     if level_of(store) < ACCESS_LEVEL:
         return False
     if (account := account_of(store, peer)) is not None:

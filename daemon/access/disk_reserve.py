@@ -23,7 +23,7 @@ REQUEST_BYTES_MAX = 32 << 10
 async def sparing_reserve(
     statvfs: Callable[[Path], os.statvfs_result], call: Call, request: Any
 ) -> AsyncIterator[None]:
-    """For `Feature.around_calls`."""
+    """Refuses a large change while the leader's disk is full; registered in `Feature.around_calls`."""
     rule = call.method.rule
     if rule.changes and rule.runs is Runs.LEADER and isinstance(request, Message):
         with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""The one place that every call of the control API passes, on the voter that does the work."""
+"""Passes every call of the control API through limits and access checks, on the voter that handles it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call
 def dispatched(
     voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
-    """Each method of Control by its Python name. Its handler gets a `Call` in place of the `Caller`."""
+    """Returns a wrapped handler for each method of Control, by Python name. Handlers get a `Call`, not the `Caller`."""
     methods, limits, gate = map(Method.of, CONTROL.methods), Limits(), BusyGate(voter)
     return {
         each.python_name: partial(_serve, voter, limits, gate, each, handlers[each.python_name], around)
@@ -82,12 +82,14 @@ async def _serve(
 
 
 def _qualify_request_id(request: Any, caller: Caller) -> None:
-    """A known id marks a repeated request, so two accounts or tenants that both choose `build-1` must not share it.
-    Calls that older builds take keep their ids, since a repeat may reach one of those."""
+    """Prefixes the request id, so that two accounts or tenants that both choose `build-1` do not look like a repeat.
+
+    Calls that older builds accept keep their ids, since a repeat may reach one of those.
+    """
     account = caller.peer.name if caller.peer is not None and caller.has_account else ""
     if getattr(request, "request_id", "") and (account or caller.tenant):
         prefix = id_of(f"{account}/{caller.tenant}")
-        request.request_id = prefix + request.request_id.removeprefix(prefix)  # it may be passed on to a new leader
+        request.request_id = prefix + request.request_id.removeprefix(prefix)  # it may be forwarded to a new leader
 
 
 async def _receive(meter: Meter, receive: Receive) -> Any:

@@ -92,7 +92,7 @@ class Enforcement:
                 self._set_deadline(stream)
 
     def _is_admin(self, peer: PeerIdentity) -> bool:
-        """Admins must be able to examine a cluster that has no majority."""
+        """Returns whether the peer is an admin, who must be able to examine a cluster that has no majority."""
         account = self._voter.store.get(Account, peer.name)
         return account is not None and Rights("", tuple(account.grants)).is_admin
 
@@ -107,7 +107,8 @@ class Enforcement:
                     self._confirmed_s = began_s
 
     def _set_deadline(self, stream: _Stream) -> None:
-        """Operators' streams outlast the leader, as they did before there were accounts."""
+        """Ends an account's stream once the store is stale. Operators' streams outlast the leader, as they always
+        did."""
         stream.scope.deadline = self._confirmed_s + STALE_S_MAX if stream.call.caller.has_account else math.inf
 
     def _check(self, stream: _Stream) -> None:
@@ -124,7 +125,7 @@ class Enforcement:
 
 
 def _may_be_too_new(call: Call) -> bool:
-    """Whether a follower would refuse a call, perhaps only since it has yet to hear of an account or a grant."""
+    """Returns whether this follower would refuse the call, perhaps only because it lacks a new account or grant."""
     if call.leadership.current is None:
         try:
             call.access_now()

@@ -1,4 +1,4 @@
-"""The leader's part of the exchange at the join port: a proof of identity for a certificate."""
+"""Exchanges a proof of identity from the join port for a certificate, on the leader."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
 
 
 class AccountExchange:
-    """For tokens and invitations."""
+    """Exchanges tokens and invitations for certificates."""
 
     def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
         self._voter = voter
@@ -101,7 +101,7 @@ class AccountExchange:
 
 
 def _proven(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
-    """Raises Refused (DENIED). Only a caller who has the secret learns anything about the account."""
+    """Returns the account whose secret the request proves. Raises Refused (DENIED), revealing nothing to others."""
     account = store.get(Account, request.account.account_id) or Account()
     secret = tickets.mask(request.account.masked_secret, account.secret_sha256, request.certificate_request_pem)
     if not hmac.compare_digest(tickets.digest(secret), account.secret_sha256):

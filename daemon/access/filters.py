@@ -14,7 +14,7 @@ from spec.stored import WORDS
 
 
 def check_filter(access: Access, request: Any) -> None:
-    """Raises Refused, whether or not there is anything to see."""
+    """Raises Refused if the request filters by something that the caller may not see, whether or not it exists."""
     rights = access.rights
     if isinstance(request, ListEventsRequest | ListAuditRequest | ListServicesRequest):
         check_app(access, request.app)
@@ -25,6 +25,6 @@ def check_filter(access: Access, request: Any) -> None:
 
 
 def check_app(access: Access, app: str) -> None:
-    """Of a list that is limited to an app. Raises Refused."""
+    """Raises Refused if the caller may not list the objects of this app."""
     if access.confined and not app_name_problem(app) and not access.rights.has(access.verb, access.tenant, app):
         raise access.rights.refusal(access.verb, access.tenant, app)

@@ -1,4 +1,4 @@
-"""Which events and audit records a call may read, and whose a record is. Pure."""
+"""Decides which events and audit records a call may read, and which tenant a record belongs to. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ASKED_TENANT = "asked_tenant"  # in the details of a record that is not filed un
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
-    """Events of the cluster itself need a cluster-wide grant, and are left out when the call names a tenant."""
+    """Returns whether the call may see an event. Cluster events need a cluster-wide grant, and no tenant named."""
     owner = owner_of_event(event)
     if owner is not Owner.TENANT:
         return not access.confined and access.rights.has(Verb.ADMIN if owner is Owner.ADMINS else Verb.VIEW)
@@ -28,7 +28,7 @@ def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
 
 
 def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
-    """An admin of the cluster who names no tenant sees all records, those of isolated tenants too."""
+    """Returns whether the call may see a record. A cluster admin who names no tenant sees all, even isolated ones."""
     tenant = record.meta.tenant
     if access.rights.is_admin:
         return not access.confined or access.tenant in (tenant, record.details.get(ASKED_TENANT))
@@ -36,8 +36,8 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
 
 
 def filed_under(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[str, str]:
-    """The actor and the tenant of a call's record, also where the caller was revoked. It is never a tenant in which
-    the caller has no grant, so that nobody writes into the log of another."""
+    """Returns the actor and the tenant of a call's record, even for a revoked caller. The tenant is never one in
+    which the caller has no grant, so that nobody writes into another tenant's log."""
     peer = caller.peer
     account = store.get(Account, peer.name) if peer is not None and caller.has_account else None
     if account is None or peer is None:

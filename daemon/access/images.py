@@ -1,4 +1,4 @@
-"""What a caller's rights mean for images and registries. Pure."""
+"""Applies a caller's rights to images and registries. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from spec.registries import admin_settings
 
 
 def importer_of(access: Access) -> Importer:
-    """The call stores images for its whole tenant, or else for each app that the caller has a grant for."""
+    """Returns where the call stores images: in its whole tenant, or else in each app that it has a grant for."""
     rights, tenant = access.rights, access.tenant
     if rights.has(access.verb, tenant):
         scopes = [ImageScope(tenant) if access.isolated else SHARED]
@@ -27,7 +27,8 @@ def importer_of(access: Access) -> Importer:
 
 
 def is_hidden(access: Access, stored: Any) -> bool:
-    """Project files that name no app may be any app's, and the shared ones include the packages of upgrades."""
+    """Returns whether the object holds project files that the caller may not see. Those that name no app may be any
+    app's, and the shared ones include upgrade packages."""
     if not isinstance(stored, objects.Image) or stored.app or not is_project_files(stored.meta.name):
         return False
     if scope_of(stored) == SHARED:
@@ -44,8 +45,8 @@ def needs_admin(change: Change) -> bool:
 
 
 def readable_config(access: Access, image: objects.Image, config: bytes) -> bytes:
-    """An image's configuration as JSON. Whoever may not deploy the image gets no environment values, and none of the
-    builder's notes, which repeat them and the build arguments."""
+    """Returns an image's configuration as JSON. A caller who may not deploy the image gets no environment values and
+    no build history, which repeats them and the build arguments."""
     rights, tenant = access.rights, access.tenant_of(image)
     if rights.has(Verb.DEPLOY, tenant, image.app) if image.app else rights.has_within(Verb.DEPLOY, tenant):
         return config

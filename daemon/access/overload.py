@@ -28,7 +28,7 @@ ALWAYS_ADMITTED = frozenset(
 
 
 class BusyGate:
-    """Of one voter. Streams pass, since clients cannot repeat them."""
+    """Throttles the calls of one voter while it is a busy leader. Streams pass, since clients cannot repeat them."""
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter

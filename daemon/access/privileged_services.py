@@ -1,7 +1,7 @@
-"""Keeps limited callers out of services that have more of their host than an admin has delegated. Pure.
+"""Keeps limited callers (non-admins) out of services with more host access than an admin has delegated. Pure.
 
 Whoever can change what a service runs, or run something in it, has all its permissions. An admin who allowed one for
-their own deploys has not decided that, so only permissions that were given to the tenant by name count here.
+their own deploys has not agreed to that, so only permissions that were given to the tenant by name count here.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Lack = tuple[Ask, Asker]
 
 
 def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
-    """Of a limited caller's changes in one tenant. Scaling, restarting and removing run nothing new. Raises Refused."""
+    """Checks a limited caller's changes in one tenant; scaling, restarting and removing pass. Raises Refused."""
     services = [(each.before, each.after) for each in changes if isinstance(each.after, objects.Service)]
     apps: dict[str, dict[str, objects.ServiceSpec]] = {}
     for _, after in services:
@@ -67,13 +67,13 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
 
 
 def _begins_load(before: object, after: objects.Volume) -> bool:
-    """A client such as psql runs shell commands from its input."""
+    """Returns whether the change starts loading a dump, from which a client such as psql may run shell commands."""
     run = after.backup_status.run
     return run.load and not (isinstance(before, objects.Volume) and before.backup_status.run.id == run.id)
 
 
 def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -> None:
-    """For exec, cp and port-forward, and a container for debugging. Raises Refused."""
+    """Raises Refused unless the caller may enter the task by exec, cp, port-forward or a debug container."""
     if rights.is_admin:
         return
     asker = replace(Asker.of(task), scope=DELEGATED_SCOPE)
@@ -94,7 +94,7 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
-    """What changes for tenants that are not isolated when an account gets these grants. `store`: without them."""
+    """Returns what changes for non-isolated tenants when an account gets these grants, which `store` still lacks."""
     store, given = whole(store), deployed_to(grants)
     strictness, found = Strictness(store), []
     for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
@@ -138,7 +138,7 @@ def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
 
 
 def _powers(store: Store, asker: Asker, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Lack]:
-    """With those of the services that share its processes, which /proc/PID/root leads to."""
+    """Yields the permissions that a service needs, and those of services that share its processes (/proc/PID/root)."""
     for ask in (
         *reachable_asks(spec.container),
         *implied_asks(store, isolated_tenant(store, asker.tenant), spec, specs),
@@ -152,7 +152,7 @@ def _powers(store: Store, asker: Asker, spec: objects.ServiceSpec, specs: Specs)
 
 
 def _lacking(store: Store, service: objects.Service, specs: Specs) -> list[Lack]:
-    """On any host that the scheduler may choose, which goes by all permissions and not only by the delegated ones."""
+    """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
     asker, spec = _asker(service), service.spec
     powers = list(_powers(store, asker, spec, specs))
     if not powers:
@@ -169,7 +169,7 @@ def _lacking(store: Store, service: objects.Service, specs: Specs) -> list[Lack]
 
 
 def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Lack]:
-    """An isolated tenant has a grant for its floating addresses instead."""
+    """Returns the new floating addresses that lack a permission. Isolated tenants need a grant instead."""
     if isolated_tenant(store, after.meta.tenant) is not None:
         return []
     had, asker = before.spec.floating_addresses if before is not None else (), _asker(after)

@@ -39,7 +39,7 @@ CHANGE_COST = 50  # a change is planned and committed, and then hosts act on it
 IMAGE_COST = 10  # of a load or pull; a deploy makes one for each image, and mostly finds it present
 MESSAGE_COST = 0.1
 BYTES_PER_CALL = 10 << 10
-RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
+RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are forwarded unread
 
 LIMITED = "rate limit"  # code of a refusal for too many streams
 _OF_IMAGES = ("LoadImage", "PullImage", "CheckImages")
@@ -47,7 +47,7 @@ _OF_IMAGES = ("LoadImage", "PullImage", "CheckImages")
 
 @dataclass
 class _Budget:
-    owner: str  # in words
+    owner: str  # as named in messages
     calls_per_second: float = 0.0
     streams_max: int = 0
     streams: float = 0
@@ -56,7 +56,7 @@ class _Budget:
     changing: trio.Lock = field(default_factory=trio.Lock)
 
     def charge(self, cost: float) -> float:
-        """When it is paid for."""
+        """Charges the cost, and returns the time at which it is paid off."""
         return self.bucket.charge(cost / self.calls_per_second)
 
     async def pay(self, cost: float) -> None:
@@ -64,7 +64,7 @@ class _Budget:
             await trio.sleep_until(until_s)
 
     async def pay_for_change(self) -> None:
-        """One at a time, so that other calls wait behind one change at most. Raises Refused."""
+        """Pays for one change at a time, so that other calls wait behind one change at most. Raises Refused."""
         with trio.move_on_after(WAIT_S_MAX) as waiting:
             async with self.changing:
                 waiting.deadline = math.inf
@@ -73,7 +73,7 @@ class _Budget:
             raise self._too_fast()
 
     def check(self, streams: float) -> None:
-        """Raises Refused."""
+        """Raises Refused if there would be too many streams, or the wait would be too long."""
         if streams and self.streams + streams > self.streams_max:
             problem = f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
             raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
@@ -87,13 +87,13 @@ class _Budget:
 
 @dataclass(frozen=True)
 class Meter:
-    """Of one call. An admin's has no budgets, and never waits."""
+    """Charges one call to its budgets. An admin's meter has none, and never waits."""
 
     budgets: Sequence[_Budget] = ()
 
     @property
     def share(self) -> str:
-        """The widest group that it counts for."""
+        """Returns the widest group that the call is charged to."""
         return self.budgets[-1].owner if self.budgets else ""
 
     @contextlib.contextmanager
@@ -118,13 +118,13 @@ class Meter:
             await self.pay(_cost_of(message))
 
     def charge_for(self, reply: Any) -> None:
-        """The work is done, so it is the caller's next call that waits."""
+        """Charges for a reply without waiting: the work is done, so the caller's next call waits."""
         for budget in self.budgets:
             budget.charge(_cost_of(reply))
 
 
 class Limits:
-    """Of one voter."""
+    """Holds the rate-limit budgets of one voter."""
 
     def __init__(self) -> None:
         self._budgets: dict[str, _Budget] = {}
@@ -176,10 +176,10 @@ class Limits:
 
 
 def _limited_rights(store: Store, caller: Caller) -> Rights | None:
-    """None for an admin."""
+    """Returns the caller's rights, or None for an admin."""
     try:
         rights = rights_of(store, caller.peer, clock.unix_ms())
-    except Refused:  # it is told so once it has had its turn
+    except Refused:  # it gets the refusal after the rate limit's wait
         return Rights(caller.actor, ())
     return None if rights.is_admin else rights
 

@@ -1,4 +1,4 @@
-"""Objects without the fields that some callers may not read. Pure."""
+"""Removes from objects the fields that some callers may not read. Pure."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ _PROGRAM = re.compile(r"[\w./][\w./-]*")
 
 
 def without_values(stored: Any) -> Any:
-    """For a caller who may view the object and not deploy it."""
+    """Returns the object with sensitive values hidden, for a caller who may view it but not deploy it."""
     if not _has_values(stored.DESCRIPTOR):
         return stored
     public = deepcopy(stored)
@@ -77,7 +77,7 @@ def without_values(stored: Any) -> Any:
 
 
 def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
-    """An object of the cluster, without what it says about other tenants; None where that is all of it."""
+    """Returns a cluster-wide object without its data about other tenants, or None if nothing is left."""
     if isinstance(stored, Certificate):
         return stored if rights.has(Verb.VIEW, stored.meta.tenant) else None
     if isinstance(stored, Issuer):

@@ -1,5 +1,5 @@
-"""The revocations that this host has heard of. They outlast leaving, joining and a restore, and go back to a leader
-that lacks them."""
+"""Caches on disk the revocations that this host has received. They survive leaving, joining and a restore, and are
+sent back to a leader that lacks them."""
 
 from __future__ import annotations
 

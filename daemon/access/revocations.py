@@ -1,7 +1,8 @@
-"""Revocations as the store keeps them, and which of those that hosts return are accepted. Pure.
+"""Stores revocations, and decides which of those that hosts send back are accepted. Pure.
 
-A revocation carries a proof that only voters can make. So a worker can return the revocations that it
-was told of, and cannot invent any."""
+A revocation carries a proof that only voters can make, so a worker can send back the revocations that it received
+but cannot invent any.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +31,8 @@ _NAME_CHARACTERS_MAX = 300
 
 
 def revocation_key(store: Store, identity: Identity) -> bytes:
-    """The key of the proofs, which is the same in every backup: it is derived from the first cluster key, and stored
-    when that is replaced. Raises Refused on a worker."""
+    """Returns the key for the proofs, which is the same in every backup: it is derived from the first cluster key,
+    and stored when that is replaced. Raises Refused on a worker."""
     cluster, cluster_key = cluster_of(store), cluster_key_for(store, identity)
     if cluster.revocation_key_sealed:
         return unseal(cluster_key, cluster.revocation_key_sealed, ca_context(cluster.meta.id))
@@ -44,8 +45,8 @@ def revocation_id_of(account: Account) -> str:
 
 
 def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = False) -> None:
-    """Never refuses: at the bound, the oldest revocation of an account that is gone makes room. `bans`: who has it
-    through OIDC may not log in again."""
+    """Adds a revocation, and never refuses: at the limit, the oldest one of a deleted account makes room. With
+    `bans`, the account's OIDC identity may not log in again."""
     table = draft.store.table(Revocation)
     if revocation_id_of(account) in table:
         return
@@ -57,12 +58,13 @@ def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = F
 
 
 def is_of_operator(revocation: Revocation) -> bool:
-    """An operator needs no account, so its revocation is all that keeps it out."""
+    """Returns whether it revokes an operator, who needs no account and so is kept out by the revocation alone."""
     return revocation.meta.name.startswith(f"{PeerKind.OPERATOR.value}/")
 
 
 def plan_return(draft: Draft, returned: Iterable[Revocation], trusted: bool, key: bytes) -> list[str]:
-    """Also returns who is revoked again. `trusted`: they come from a voter, which could revoke anybody anyway."""
+    """Restores revocations that a host sent back, and returns the actors that are revoked again. `trusted` skips the
+    proof, for a voter, which could revoke anybody anyway."""
     actors = []
     accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}

@@ -1,4 +1,4 @@
-"""What a caller may do, from its account. Pure."""
+"""Derives a caller's rights from its account. Pure."""
 
 from __future__ import annotations
 
@@ -25,26 +25,27 @@ class Rights:
     actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
     expires_unix_ms: int = 0
-    through: str = ""  # the account of the region that has passed the call on
+    through: str = ""  # the account of the region that forwarded the call
 
     @property
     def is_admin(self) -> bool:
-        """Of the whole cluster. Everybody else is a limited caller."""
+        """Returns whether the caller is an admin of the whole cluster. Everybody else is a "limited caller"."""
         return self.has(Verb.ADMIN)
 
     def with_verb(self, verb: Verb) -> list[Grant]:
         return [grant for grant in self.grants if verb in verbs_of(grant.role)]
 
     def has(self, verb: Verb, tenant: str = "", app: str = "") -> bool:
-        """In that app; without `app`, in the whole tenant; without `tenant`, in the whole cluster."""
+        """Returns whether the verb is granted in the app; without `app`, tenant-wide; without `tenant`,
+        cluster-wide."""
         return any(grant.tenant in ("", tenant) and grant.app in ("", app) for grant in self.with_verb(verb))
 
     def has_within(self, verb: Verb, tenant: str) -> bool:
-        """In the tenant, or in at least one of its apps."""
+        """Returns whether the verb is granted in the tenant, or in at least one of its apps."""
         return any(grant.tenant in ("", tenant) for grant in self.with_verb(verb))
 
     def covers(self, other: Grant) -> bool:
-        """Whether these rights include all that a grant gives."""
+        """Returns whether these rights include all that a grant gives."""
         return any(
             verbs_of(other.role) <= verbs_of(grant.role)
             and grant.tenant in ("", other.tenant)
@@ -65,7 +66,7 @@ class Rights:
 
 
 def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Rights:
-    """`peer` None: root on a voter. Raises Refused (DENIED) where the account is unknown, revoked or has expired."""
+    """Returns a peer's rights; None is root on a voter. Raises Refused (DENIED) if unknown, revoked or expired."""
     if peer is None:
         return Rights("local/root")
     if revocation := store.get(Revocation, revocation_id(peer)):
@@ -90,14 +91,14 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
 
 
 def actor_in_call(account: Account, peer: PeerIdentity) -> str:
-    """As `actor_of`, but "region/eu:user/anna" where a region calls for somebody."""
+    """Returns `actor_of(account)`, or "region/eu:user/anna" if a region calls on somebody's behalf."""
     behalf = _on_behalf(account, peer)
     told = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
     return actor_of(account) + told
 
 
 def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
-    """One that cannot be read has no grants."""
+    """Returns for whom a region calls, if anybody. A value that cannot be parsed has no grants."""
     if account.kind != Account.KIND_REGION or not peer.on_behalf:
         return None
     try:
@@ -107,7 +108,7 @@ def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
 
 
 def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
-    """What both allow. Roles of later builds allow nothing."""
+    """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
     for one in ours:
         for other in theirs:
             tenant, app = one.tenant or other.tenant, one.app or other.app
@@ -123,7 +124,7 @@ def revoked(actor: str) -> Refused:
 
 
 def revocation_id(peer: PeerIdentity) -> str:
-    """An operator's comes from its name, so that it is the same in every backup."""
+    """Returns the id of a peer's revocation. An operator's derives from its name, so it is the same in every backup."""
     return peer.name if peer.kind is PeerKind.ACCOUNT else id_of(peer.actor)
 
 

@@ -26,7 +26,7 @@ from spec.words import duration_text
 
 
 def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change]) -> None:
-    """`store`: the whole one. Grants bind an isolated tenant whoever calls, and other tenants' limited callers."""
+    """Checks changes against the unfiltered `store`. Grants bind all in isolated tenants, elsewhere only non-admins."""
     by_tenant: dict[str, list[Change]] = {}
     for change in changes:
         stored = change.after or change.before
@@ -78,7 +78,7 @@ def _of_volume(tenant: objects.Tenant, volume: Any, /) -> Iterator[str]:
 
 
 def _needed_grants(tenant: objects.Tenant, storage: Storage) -> Iterator[tuple[str, str, str]]:
-    """What the tenant lacks for such a volume: in words, as an option of `fairway tenant update`, and its value."""
+    """Yields each grant missing for the storage: a description, the option of `fairway tenant update`, its value."""
     if storage.pool not in ("", DEFAULT_POOL, *tenant.pools):
         yield f"the pool {storage.pool}", "pool", storage.pool
     if storage.plugin not in ("", *tenant.csi_plugins):
@@ -89,8 +89,8 @@ def _needed_grants(tenant: objects.Tenant, storage: Storage) -> Iterator[tuple[s
 
 
 def _check_references(store: Store, access: Access, changes: Sequence[Change]) -> None:
-    """A caller with a grant for one app may use that app's secrets, configs, volumes and networks, and those that the
-    grant names."""
+    """Checks that services use only secrets, configs, volumes and networks that are their app's own, that the
+    caller's grant names, or that the app uses already."""
     written = {change.id: change.after for change in changes if change.after is not None}
     known: dict[str, set[str]] = {}  # by app
 

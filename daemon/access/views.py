@@ -1,4 +1,4 @@
-"""The store as a call sees it. Pure."""
+"""Filters the store down to what a call may see. Pure."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ _FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant
 
 
 def reading_view(store: Store, access: Access) -> Store:
-    """The objects on which the caller has the call's verb, without the fields that it may not read."""
+    """Returns a view of the objects on which the caller has the call's verb, without fields that it may not read."""
     return store if access.is_unlimited else StoreView(store, partial(_readable, store, access))
 
 
 def summary_view(store: Store, access: Access) -> Store:
-    """The objects of `reading_view` without the cost of redacting those of tenants. Only for answers that copy none of
-    the fields in redaction.py."""
+    """Returns `reading_view` without the cost of redacting tenants' objects. Use it only for replies that copy none
+    of the fields in redaction.py."""
     store = whole(store)
     return store if access.is_unlimited else StoreView(store, partial(_readable, store, access, redacted=False))
 
 
 def planning_view(store: Store, access: Access) -> Store:
-    """The call's tenants in full, since a change to one app may affect the others. Lookups find only what the caller
-    may read, and writes.py refuses what it may not change."""
+    """Returns a view of the call's tenants in full, since a change to one app may affect the others. Lookups find
+    only what the caller may read, and writes.py refuses what it may not change."""
     if access.is_unlimited:
         return store
     return StoreView(store, partial(_in_tenants, access), named=reading_view(store, access))
 
 
 def may_use(access: Access, stored: Any) -> bool:
-    """Whether the caller has the call's verb on an object of a tenant that the call reaches."""
+    """Returns whether the caller has the call's verb on an object of a tenant that the call reaches."""
     rights, verb, tenant = access.rights, access.verb, access.tenant_of(stored)
     if images.is_hidden(access, stored):
         return False
@@ -73,7 +73,7 @@ def _readable(store: Store, access: Access, stored: Any, redacted: bool = True) 
 
 
 def use_name(stored: Any) -> str:
-    """As `Grant.uses` names it; empty for other kinds."""
+    """Returns the object's name as written in `Grant.uses`; empty for kinds that cannot appear there."""
     if isinstance(stored, objects.TaskFile):
         return f"{'secret' if stored.kind == objects.FILE_KIND_SECRET else 'config'}/{stored.meta.name}"
     if isinstance(stored, objects.Volume | objects.Network):

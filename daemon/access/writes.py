@@ -23,7 +23,7 @@ _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of 
 
 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
-    """`store`: the whole one. Raises Refused."""
+    """Raises Refused if the changes exceed the caller's rights or a tenant's limits. `store` must be unfiltered."""
     if access.is_unlimited and not any(each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)):
         return
     changes = list(changes)
@@ -33,7 +33,7 @@ def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> Non
 
 
 def check_action(access: Access, subjects: Iterable[Any]) -> None:
-    """Of an action on hosts, which changes no stored object. Raises Refused."""
+    """Raises Refused unless the caller may act on these objects; for actions on hosts, which store nothing."""
     for stored in subjects:
         _check(access, stored, access.verb)
 
@@ -65,7 +65,7 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 
 
 def _verb_for(access: Access, change: Change) -> Verb:
-    """Whoever may deploy may not delete data or backups. Only who may read the audit log decides where it is sent."""
+    """Returns the verb that a change needs. Deleting data or backups needs MANAGE; exporting the audit log, ADMIN."""
     before, after = change.before, change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         return Verb.MANAGE

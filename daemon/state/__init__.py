@@ -1,1 +1,1 @@
-"""What every plan reads and writes: tasks, services, leases, budgets, quotas and reasons."""
+"""Provides what all plans read and write: tasks, services, leases, budgets, quotas and pending reasons."""

@@ -10,7 +10,7 @@ from spec.webhooks import address_problem, origin_of
 
 
 def refusal(store: Store, url: str, address: str) -> str:
-    """Why nothing is sent to the address that the URL's host resolves to; empty if it may be. Raises OSError."""
+    """Returns why the leader may not contact `address`, the URL's resolved host; empty if it may. Raises OSError."""
     if problem := address_problem(address):
         return problem
     if not permissions.is_strict(store) or not reaches_this_host(address):
@@ -22,5 +22,5 @@ def refusal(store: Store, url: str, address: str) -> str:
 
 
 def confined_refusal(store: Store, address: str) -> str:
-    """The same for a tenant's webhook. Raises OSError."""
+    """Returns why a tenant's webhook may not contact the address; empty if it may. Raises OSError."""
     return confined_problem(store, address) or (INSIDE.format(address) if reaches_this_host(address) else "")

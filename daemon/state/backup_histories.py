@@ -1,4 +1,4 @@
-"""Tells the backups of a cluster from those of its restored copies, which have the same id. Pure."""
+"""Distinguishes a cluster's backups from those of its restored copies, which have the same id. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def history_of(cluster: Cluster) -> str:
 
 
 def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
-    """Changes them in place. Those of a history that the cluster descends from are its own until the next one began."""
+    """Sets `foreign` in place. Snapshots of an ancestor history count as the cluster's own until the next one began."""
     own, until_unix_ms = set[str](), float("inf")
     for history in reversed(["", *cluster.histories]):
         made = (each for each in snapshots if (each.cluster_id, each.history) == (cluster.meta.id, history))
@@ -38,7 +38,7 @@ def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
 
 
 def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: Cluster) -> None:
-    """Changes them in place. A volume that was restored from an earlier one continues it."""
+    """Sets `earlier_volume` in place. A volume that was restored from an earlier one continues its series."""
     own = (series_of(volume), volume.backup_status.restored.restore.series)
     for each in snapshots:
         if volume.meta.id and each.volume == full_name(volume) and not (each.foreign or each.incomplete):
@@ -46,7 +46,7 @@ def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: C
 
 
 def of_cluster(snapshots: Sequence[BackupSnapshot], named: str) -> list[BackupSnapshot]:
-    """Those of one cluster. `named`: its name or id, perhaps with /HISTORY; empty: the only one. Raises Refused."""
+    """Returns the snapshots of one cluster, named as NAME or ID[/HISTORY], or of the only one. Raises Refused."""
     cluster, _, history = named.partition("/")
     found = [
         each
@@ -59,14 +59,14 @@ def of_cluster(snapshots: Sequence[BackupSnapshot], named: str) -> list[BackupSn
 
 
 def require_one_history(snapshots: Sequence[BackupSnapshot]) -> None:
-    """Of one cluster. Raises Refused."""
+    """Raises Refused if these snapshots of one cluster come from several histories."""
     if len({each.history for each in snapshots}) > 1:
         why = "the cluster was restored before, and more than one of its copies has made backups"
         raise Refused(f"{why}; {choices(snapshots)}")
 
 
 def choices(snapshots: Sequence[BackupSnapshot]) -> str:
-    """`snapshots`: oldest first."""
+    """Returns advice that lists the `--cluster` values to choose from. `snapshots` are sorted oldest first."""
     first = {(each.cluster_id, each.history): each for each in reversed(snapshots)}
     last = {(each.cluster_id, each.history): each for each in snapshots}
     options = [

@@ -1,4 +1,4 @@
-"""Which backups `keep` covers, which ones are spared regardless, and what the cluster remembers of them. Pure."""
+"""Decides which backups `keep` covers, which are spared regardless, and what the cluster remembers of them. Pure."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ _PERIODS: dict[str, Callable[[datetime], object]] = {
 
 
 def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
-    """Ids of those that `keep` covers, by the rules of restic 0.17 and later: a rule that has fewer periods than it
-    asks for also keeps the oldest snapshot. `snapshots`: oldest first."""
+    """Returns the ids that `keep` covers, by the rules of restic 0.17 and later: a rule that finds fewer periods
+    than it asks for also keeps the oldest snapshot. `snapshots` are sorted oldest first."""
     zone, kept = parse_zone(policy.time_zone), set[str]()
     for rule, count in policy.keep.ListFields():
         period = _PERIODS.get(rule.name)
@@ -44,8 +44,8 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
 
 
 def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int) -> list[BackupSnapshot]:
-    """Those to remove from one series, oldest first. One that was made by hand or has shrunk displaces no other, and
-    the files of a stopped database displace none of its dumps."""
+    """Returns the backups to remove from one series, oldest first. A manual or shrunken backup displaces no other,
+    and the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
     scheduled = [each for each in snapshots if not (each.manual or each.incomplete)]
@@ -56,7 +56,7 @@ def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_
 
 
 def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None) -> bool:
-    """Whether the change can remove backups that would have stayed."""
+    """Returns whether the policy change can remove backups that would have stayed."""
     if after is None or after == before or not after.keep.ListFields():
         return False
     if before is None or not before.keep.ListFields():
@@ -67,7 +67,7 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None) -> bool:
 
 
 def _reach_ms(policy: BackupPolicy) -> float:
-    """About how far back `last` reaches."""
+    """Estimates how far back `keep.last` reaches."""
     cron, moments = parse(policy.cron, policy.time_zone), [0]
     while len(moments) <= MOMENTS_MAX and (moment := cron.next_after(moments[-1])) is not None:
         moments.append(moment)
@@ -75,7 +75,7 @@ def _reach_ms(policy: BackupPolicy) -> float:
 
 
 def has_shrunk(made: BackupSnapshot, before: BackupSnapshot) -> bool:
-    """A dump is not compared with files."""
+    """Returns whether a backup is much smaller than the one before. A dump is not compared with files."""
     if made.series != before.series or (made.kind == DUMP) != (before.kind == DUMP):
         return False
     sizes = (
@@ -91,7 +91,7 @@ def _dump_bytes(snapshot: BackupSnapshot) -> int:
 
 
 def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: BackupPolicy | None) -> None:
-    """Replaces `status.known`. Of too many, those go first that would be the next to expire."""
+    """Replaces `status.known`. If there are too many, drops first those that would expire next."""
     known = [*map(brief, snapshots)]
     if len(known) > KNOWN_MAX:
         kept = covered([each for each in known if not each.manual], policy or BackupPolicy())
@@ -106,7 +106,7 @@ def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
 
 
 def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
-    """Adds in place what only the cluster knows of them."""
+    """Adds to the snapshots, in place, what only the cluster knows about them."""
     known = {each.id: each for each in status.known}
     for each in snapshots:
         each.incomplete = each.incomplete or each.id.startswith(tuple(status.incomplete_ids))
@@ -123,7 +123,7 @@ def format_size(snapshot: BackupSnapshot) -> str:
 
 
 def format_backups(snapshots: Sequence[BackupSnapshot]) -> str:
-    """`snapshots`: oldest first."""
+    """Lists or summarises backups, which are sorted oldest first, for a message."""
     if len(snapshots) > SHOWN_MAX:
         return f"{len(snapshots)} backups from {utc_text(snapshots[0].unix_ms)} to {utc_text(snapshots[-1].unix_ms)}"
     return ", ".join(f"backup {each.id[:ID_CHARACTERS]} of {utc_text(each.unix_ms)}" for each in snapshots)

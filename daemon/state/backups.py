@@ -1,4 +1,4 @@
-"""Backups as the store has them: which volumes wait for a restore, who may use a target, and what is amiss. Pure."""
+"""Reads the stored state of backups: which volumes await a restore, who may use a target, and problems. Pure."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from spec.volumes.storage import MEMORY, full_name
 from spec.words import duration_text, utc_text
 
 HOUR_MS = 3_600_000
-OVERDUE_MS, OVERDUE_RUNNING_MS = HOUR_MS, 24 * HOUR_MS  # after the moment of the schedule
+OVERDUE_MS, OVERDUE_RUNNING_MS = HOUR_MS, 24 * HOUR_MS  # after the scheduled time
 RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale lock holds
 
 Subject = Volume | BackupTarget  # of backups; a target stands for the cluster's state
 
 
 def policy_of(holder: Any) -> BackupPolicy | None:
-    """Of a volume, its spec, or a target."""
+    """Returns the backup policy of a volume, a volume spec or a target, if it has one."""
     name = "policy" if isinstance(holder, BackupTarget) else "backup"
     return getattr(holder, name) if holder.HasField(name) else None
 
@@ -51,7 +51,7 @@ def may_use(store: Store, target: BackupTarget, tenant: str) -> bool:
 
 
 def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
-    """`tenant`: that wants to use it. Raises Refused, in the same words for one that the tenant may not use."""
+    """Finds a target by name. Raises Refused, with the same message if it is missing or `tenant` may not use it."""
     target = whole(store).table(BackupTarget).unique("name", name)
     if target is None or (tenant and not may_use(store, target, tenant)):
         whose = f" for tenant {tenant}" if tenant else ""
@@ -67,19 +67,19 @@ def loses_backups(before: Volume, after: Volume) -> bool:
 
 
 def is_guarded(volume: Volume) -> bool:
-    """It does not start empty when its data are lost."""
+    """Returns whether the volume waits for a restore, rather than starting empty, when its data are lost."""
     status = volume.backup_status
     return volume.storage.driver != MEMORY and (volume.HasField("backup") or status.HasField("good") or status.guarded)
 
 
 def note_loss(volume: Volume) -> None:
-    """The cluster no longer has its data. Changes it in place."""
+    """Records in place that the volume's data are lost, so that a guarded volume waits for a restore."""
     if is_guarded(volume):
         volume.backup_status.awaited, volume.backup_status.loading = True, False
 
 
 def waits_for_restore(volume: Volume) -> str:
-    """Why no task may get it now; empty where one may."""
+    """Returns why a restore keeps tasks from using the volume now; empty if none does."""
     status, name = volume.backup_status, full_name(volume)
     if status.run.HasField("restore") and not (status.run.load or status.run.staged or status.run.path):
         return f"waits until volume {name} is restored"
@@ -87,7 +87,7 @@ def waits_for_restore(volume: Volume) -> str:
 
 
 def is_staging(volume: Volume) -> bool:
-    """Whether tasks that start now must not get its own data. See daemon/operations/backup/data/restore.py."""
+    """Returns whether new tasks must not get the volume's own data (daemon/operations/backup/data/restore.py)."""
     status = volume.backup_status
     return status.run.staged and bool(status.run.restarts or status.loading)
 
@@ -97,14 +97,14 @@ def _restore_advice(name: str) -> str:
 
 
 def is_troubled(status: BackupStatus) -> bool:
-    """Whether it has a problem, or will get one by the passing of time."""
+    """Returns whether the status shows a problem, or will as time passes."""
     waits = status.awaited or status.loading
     doubtful = status.HasField("before_shrinking") or status.drill.result.error
     return bool(status.failure or status.owed_since_unix_ms or waits or doubtful)
 
 
 def format_shrinking(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
-    """What is amiss with a backup that has shrunk, and what to do."""
+    """Returns the message and the advice for a backup that has shrunk."""
     before, name = volume.backup_status.before_shrinking, full_name(volume)
     return (
         f"backup {made.id[:ID_CHARACTERS]} has only {format_size(made)}, and the one of {utc_text(before.unix_ms)} "
@@ -133,7 +133,7 @@ def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]
 
 
 def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumeProblem]:
-    """Their kinds are names of alerts."""
+    """Yields the problems of a target. Their kinds are names of alerts."""
     name = target.meta.name
     if target.HasField("policy"):
         what = f"the backup of the cluster's state to {name}"
@@ -161,7 +161,7 @@ def _problems(status: BackupStatus, what: str, command: str, now_unix_ms: int) -
 
 
 def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
-    """Sentences for `volume why`."""
+    """Yields sentences about the volume's backups for `volume why`."""
     status = volume.backup_status
     if status.HasField("run"):
         yield f"A {'restore from' if status.run.HasField('restore') else 'backup to'} {status.run.target} is under way."

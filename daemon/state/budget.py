@@ -1,13 +1,13 @@
-"""Disruption budgets: how many of a service's slots keep a ready task whatever the cluster does to its tasks. Pure.
+"""Enforces disruption budgets: how many of a service's slots must keep a ready task. Pure.
 
-A budget bounds steps that take a ready task away before another is there: those of a drain, of preemption and of
-rebalancing. It does not bound updates, which have settings of their own, nor what fails: but a slot that a failure
-has left without a ready task counts, so that nothing more is taken away meanwhile. A slot is available while one of its
-tasks is ready and gets traffic, which during a blue/green update only one side does. A step that starts the replacement
-first takes nothing away.
+A budget limits steps that stop a ready task before its replacement is ready: drains, preemption and rebalancing. It
+does not limit updates, which have their own settings, or failures; but a slot that a failure has left without a
+ready task counts, so that nothing more is stopped meanwhile. A slot is available while one of its tasks is ready and
+gets traffic, which during a blue/green update only one side does. A step that starts the replacement first costs
+nothing.
 
-A stateful service without a budget has one rule all the same: maintenance stops none of its members while one on
-another host is missing.
+A stateful service without a budget still has one rule: maintenance stops none of its members while one on another
+host is missing.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from spec.rollout import MILLION
 
 @dataclass(frozen=True)
 class Standing:
-    """Of a service, in slots: those that are to have a task, that have a ready one, and that must keep one."""
+    """Counts a service's slots: those that should have a task, that have a ready one, and that must keep one."""
 
     wanted: int
     available: int
@@ -36,17 +36,17 @@ class Standing:
 
     @property
     def room(self) -> int:
-        """How many more may lose theirs; below zero where failures have taken too many already."""
+        """Returns how many more slots may lose their ready task; negative if failures have taken too many."""
         return self.available - self.required
 
 
 def bounded(spec: objects.ServiceSpec) -> bool:
-    """It has a budget."""
+    """Returns whether the service has a disruption budget."""
     return spec.disruption_budget.WhichOneof("bound") is not None
 
 
 def required_slots(budget: objects.DisruptionBudget, wanted: int) -> int:
-    """How many of so many slots must keep a ready task; shares are rounded up, as in Kubernetes."""
+    """Returns how many of `wanted` slots must keep a ready task. Percentages are rounded up, as in Kubernetes."""
     match budget.WhichOneof("bound"):
         case "unavailable_max":
             return max(wanted - budget.unavailable_max, 0)
@@ -60,7 +60,7 @@ def required_slots(budget: objects.DisruptionBudget, wanted: int) -> int:
 
 
 def standing_of(service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> Standing:
-    """Of a service with these tasks. Without a budget nothing is required."""
+    """Returns the slot counts of a service with these tasks. Without a budget, none are required."""
     slots = _slots(service, tasks, nodes)
     ready = {task.slot for task in tasks if _available(service, task) and task.slot in slots}
     return Standing(len(slots), len(ready), required_slots(service.spec.disruption_budget, len(slots)))
@@ -69,7 +69,7 @@ def standing_of(service: objects.Service, tasks: Sequence[objects.Task], nodes: 
 def refusal(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node], task: objects.Task
 ) -> str:
-    """Why `task`, one of `tasks`, must not be stopped now before another is ready in its slot; empty where it may."""
+    """Returns why `task`, one of `tasks`, may not stop before another is ready in its slot; empty if it may."""
     if not _available(service, task):
         return ""
     if not bounded(service.spec):
@@ -92,8 +92,8 @@ def refusal(
 def missing_member(
     service: objects.Service, tasks: Sequence[objects.Task], node_id: str, leaving: Collection[str] = ()
 ) -> str:
-    """Why maintenance must not stop the members on that host of a stateful service; empty where it may. `leaving`: ids
-    of hosts whose members are about to stop."""
+    """Returns why maintenance may not stop a stateful service's members on that host; empty if it may. `leaving` has
+    the ids of hosts whose members are about to stop."""
     there = {
         task.slot
         for task in tasks
@@ -107,12 +107,12 @@ def missing_member(
 
 
 def may_disrupt(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    """Whether a planner may stop the task as the plan stands so far, before another is ready in its slot."""
+    """Returns whether a planner may stop the task, given the draft, before another is ready in its slot."""
     return not draft_refusal(draft, task, nodes)
 
 
 def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """As `refusal`, of a task as the plan leaves it so far, and of those that end with it (sharing.py)."""
+    """Returns the `refusal` for a task in the draft, or for the companions that end with it (companions.py)."""
     service = draft.get(objects.Service, task.service_id)
     if service is None or service.removing:
         return ""
@@ -127,7 +127,7 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
 def drain_waits(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> Iterator[tuple[objects.Task, str]]:
-    """Tasks that drains leave where they are for the service's budget, each with the reason in words."""
+    """Yields the tasks that the service's budget keeps on draining hosts, each with a message."""
     if not bounded(service.spec):
         return
     waiting = {task.slot for task in tasks if alive(task) and not assigned(task)}
@@ -141,12 +141,12 @@ def drain_waits(
 
 
 def stops_first(spec: objects.ServiceSpec) -> bool:
-    """Its tasks keep data, or are to be the only ones of their slots: each ends before the next one starts."""
+    """Returns whether a task must end before its replacement starts, as it has named volumes or is stateful."""
     return bool(named_volumes(spec)) or spec.HasField("stateful")
 
 
 def budget_text(budget: objects.DisruptionBudget) -> str:
-    """As it stands in a file: "max_unavailable 25%"; empty where there is none."""
+    """Formats a budget as in a Compose file, "max_unavailable 25%"; empty if there is none."""
     match budget.WhichOneof("bound"):
         case "unavailable_max":
             return f"max_unavailable {budget.unavailable_max}"
@@ -166,8 +166,8 @@ def _available(service: objects.Service, task: objects.Task) -> bool:
 def _slots(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> Collection[int]:
-    """Those that are to have a task. Of a service that follows hosts also those of hosts that are down or being
-    drained: to their clients a task is missing, for whatever reason."""
+    """Returns the slots that should have a task. For a global service these include hosts that are down or draining:
+    their clients miss a task, whatever the reason."""
     slots = slots_of(service, nodes, tasks)
     if not follows_hosts(service.spec):
         return slots

@@ -1,9 +1,9 @@
-"""The claim of a volume, and its ways from one host to the next. Pure; what changes a volume does so in place.
+"""Manages a volume's claim as it passes from host to host. Pure; functions change volumes in place.
 
     granted -> active -> releasing -> released -> granted to the target of the move
     any but released -> expired -> granted to a host with a copy, or to the same host again
 
-Each grant has a higher number. A host's reports and transfers count only with the present one.
+Each grant has a higher number. A host's reports and transfers count only with the current number.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ def needs_claim(volume: Volume) -> bool:
 
 
 def has_held_data(volume: Volume) -> bool:
-    """A folder that an older build has given a host counts as one that has."""
+    """Returns whether the volume has held data. A folder that an older build assigned to a host counts too."""
     return bool(volume.node_id) and (volume.created if volume.HasField("claim") else not volume.fresh)
 
 
 def is_leased(volume: Volume) -> bool:
-    """Its host must renew the claim."""
+    """Returns whether the volume's host must keep renewing the claim."""
     return bool(volume.node_id and volume.claim.lease_ms) and volume.claim.state < Claim.STATE_RELEASED
 
 
 def is_lost(volume: Volume) -> bool:
-    """It holds what a failover has set aside."""
+    """Returns whether the volume holds old data that a failover set aside."""
     return bool(volume.kept_until_unix_ms)
 
 
@@ -56,7 +56,7 @@ def whole_copies(volume: Volume) -> list[VolumeCopy]:
 
 
 def outlives_host(volume: Volume) -> bool:
-    """Its data are elsewhere too."""
+    """Returns whether the volume's data also exist off its host."""
     return bool(whole_copies(volume)) or volume.storage.driver == CSI
 
 
@@ -65,7 +65,7 @@ def lease_ms_of(storage: Storage) -> int:
 
 
 def grant(volume: Volume, node: Node, pool: str) -> None:
-    """The claim before must have ended, unless it is of the same host."""
+    """Grants the claim to a host. The previous claim must have ended, unless it is the same host's."""
     claim = volume.claim
     running_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
     claim.number += 1
@@ -86,7 +86,7 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
 
 
 def note_detached(volume: Volume, *, own_too: bool = False) -> None:
-    """A CSI volume counts as detached from its earlier hosts, also if its driver no longer knows them."""
+    """Marks a CSI volume as detached from its earlier hosts, even if its driver no longer knows them."""
     claim = volume.claim
     claim.csi_detached_ids[:] = claim.csi_node_ids[: None if own_too else -1]
 
@@ -99,7 +99,7 @@ def claim_folder(volume: Volume, node: Node) -> None:
 
 
 def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
-    """It begins anew on the next host that needs it; the hosts that have anything of it delete that."""
+    """Resets the volume to start again on the next host that needs it. Hosts delete what they have of it."""
     if volume.created:
         note_loss(volume)
     if volume.storage.driver != CSI:
@@ -118,7 +118,7 @@ def note_failure(volume: Volume, message: str, now_unix_ms: int) -> None:
 
 
 def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
-    """Why no task may get it now; empty where one may."""
+    """Returns why no task may use the volume now; empty if one may."""
 
     def name_of(node_id: str) -> str:
         return nodes[node_id].meta.name if node_id in nodes else "a removed host"

@@ -1,4 +1,4 @@
-"""Which hosts an address of the cluster may lead to. Pure."""
+"""Decides which hosts a cluster address may point to. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "f
 
 
 def allowed_hosts(address: ClusterAddress) -> Callable[[objects.Node], bool]:
-    """By its constraints."""
+    """Returns a predicate for the hosts that meet the address's constraints."""
     needed = constraints.parse_all(address.constraints)
     return lambda node: all(each.allows(node) for each in needed)
 
@@ -32,7 +32,7 @@ def is_private(ip: str) -> bool:
 
 
 def usable_addresses(texts: Iterable[str]) -> list[str]:
-    """Those that can be in an A or AAAA record, as they are written there."""
+    """Returns the addresses that can be in an A or AAAA record, in canonical form."""
     found = []
     for text in texts:
         with contextlib.suppress(ValueError):
@@ -43,14 +43,14 @@ def usable_addresses(texts: Iterable[str]) -> list[str]:
 
 
 def holder_of(store: Store, ip: str) -> objects.Node | None:
-    """The host that a floating address was last given to, unless it is down."""
+    """Returns the host that a floating address was last given to, unless it is down."""
     lease = store.get(objects.Lease, lease_id(FLOATING_PREFIX + ip))
     node = store.get(objects.Node, lease.holder_id) if lease is not None else None
     return node if node is not None and node.state != objects.NODE_STATE_DOWN else None
 
 
 def floating_refusal(store: Store, ip: str) -> str:
-    """Why it cannot be a floating address, of a service or of the cluster; empty where it can."""
+    """Returns why the IP cannot be a floating address of a service or of the cluster; empty if it can."""
     for cluster in store.table(objects.Cluster):
         for pool in pools_of(cluster.network):
             if is_in(ip, [pool]):

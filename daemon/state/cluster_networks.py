@@ -1,4 +1,4 @@
-"""The addresses that the leader must not connect to for a tenant, since it reaches more than the tenant may. Pure."""
+"""Lists the addresses that the leader, which reaches more than a tenant may, must not contact for one. Pure."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from raft.view import whole
 
 
 class ClusterNetworks:
-    """Loopback, link-local, and the addresses of hosts, tasks and services. Other private networks are not included:
-    a company's own servers are there."""
+    """Contains loopback, link-local, and the addresses of hosts, tasks and services. Other private networks are not
+    included: a company's own servers are there."""
 
     def __init__(self, store: Store) -> None:
         self._networks: list[IPv4Network | IPv6Network] = []
@@ -24,7 +24,7 @@ class ClusterNetworks:
                 self._networks.append(ip_network(text, strict=False))
 
     def __contains__(self, host: str) -> bool:
-        """`host`: as in a URL. Names are not resolved."""
+        """Returns whether `host`, written as in a URL, is such an address. Names are not resolved."""
         address = address_in(host)
         inside = address is not None and any(address in each for each in self._networks)
         return inside or is_loopback(host) or is_metadata(host)

@@ -1,8 +1,8 @@
-"""Who shares process ids, IPC or a network: the tasks of a service with those of the same slots of another one. Pure.
+"""Pairs tasks that share process ids, IPC or a network with the same slot's task of another service. Pure.
 
-A task of the sharing service joins namespaces of the other's task as it starts, on the same host, and never changes
-them: `Task.shares_with` names that task. What becomes of it when that one goes is in
-daemon/leader/orchestration/services/companions.py."""
+A task of the sharing service joins the other task's namespaces as it starts, on the same host, and never changes
+them: `Task.shares_with` names that task. daemon/leader/orchestration/services/companions.py handles its end.
+"""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ from proto import objects_pb2 as objects
 
 
 def shares(spec: objects.ServiceSpec) -> bool:
-    """Its tasks run only beside those of another service."""
+    """Returns whether the service's tasks run only beside those of another service."""
     return bool(owner_name(spec))
 
 
 def owner_name(spec: objects.ServiceSpec) -> str:
-    """Of the service whose namespaces its tasks join; empty: theirs are their own."""
+    """Returns the name of the service whose namespaces these tasks join; empty if they have their own."""
     return spec.container.sharing.processes or spec.container.sharing.ipc or spec.container.network_of
 
 
 def format_shared(spec: objects.ServiceSpec) -> str:
-    """ "processes", "IPC", "processes and IPC" """
+    """Formats what is shared: "processes", "IPC", "processes and IPC"."""
     sharing = spec.container.sharing
     shared = {"processes": sharing.processes, "IPC": sharing.ipc, "network": spec.container.network_of}
     return " and ".join(words for words, owner in shared.items() if owner)
 
 
 def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
-    """The service whose tasks it shares with, if that is there."""
+    """Returns the service whose namespaces the task shares, if it exists."""
     stored = draft.store.table(objects.Service).unique("name", (task.meta.tenant, task.app, owner_name(spec_of(task))))
     return draft.get(objects.Service, stored.meta.id) if stored is not None else None
 
 
 def to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
-    """The running task whose namespaces a pending one is to join; or why there is none as yet, in words."""
+    """Returns the running task whose namespaces a pending task should join, or a message why there is none yet."""
     name, shared = owner_name(spec_of(task)), format_shared(spec_of(task))
     owner = owner_service(draft, task)
     if owner is None or owner.removing:
@@ -54,13 +54,13 @@ def to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node])
 
 
 def newest_running(tasks: Iterator[objects.Task]) -> objects.Task | None:
-    """Of those of one slot; one that is ready rather than one that is not."""
+    """Returns the newest running task among those of one slot, preferring a ready one."""
     running = [each for each in tasks if alive(each) and each.status.state == objects.TASK_STATE_RUNNING]
     return max(running, key=lambda each: (serving(each), each.generation, *age_key(each)), default=None)
 
 
 def left(draft: Draft, task: objects.Task) -> str:
-    """Why the namespaces that a task has joined are not to be stayed in, in words; empty where they are."""
+    """Returns why a task must leave the namespaces that it joined; empty if it may stay."""
     if not task.shares_with:
         return ""
     owner = draft.get(objects.Task, task.shares_with)
@@ -75,7 +75,7 @@ def left(draft: Draft, task: objects.Task) -> str:
 
 
 def sharing_services(draft: Draft, owner: objects.Service) -> Iterator[objects.Service]:
-    """Those whose tasks share with the tasks of `owner`."""
+    """Yields the services whose tasks share the namespaces of `owner`'s tasks."""
     for stored in draft.store.table(objects.Service).by("app", (owner.meta.tenant, owner.app)):
         service = draft.get(objects.Service, stored.meta.id)
         if service is not None and not service.removing and owner_name(service.spec) == owner.meta.name:
@@ -83,7 +83,7 @@ def sharing_services(draft: Draft, owner: objects.Service) -> Iterator[objects.S
 
 
 def sharers_of(draft: Draft, task: objects.Task) -> Iterator[tuple[objects.Service, objects.Task]]:
-    """The tasks that end with this one, or had better, each with its service."""
+    """Yields the tasks that must or should end with this one, each with its service."""
     owner = draft.get(objects.Service, task.service_id)
     if owner is None or not assigned(task):
         return

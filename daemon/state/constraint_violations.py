@@ -1,4 +1,4 @@
-"""Tasks on hosts that no longer fit their constraints: a label was changed, a host's role, or a tenant's pool. Pure."""
+"""Finds tasks whose hosts no longer meet their constraints, after a change of label, role or tenant pool. Pure."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from proto import objects_pb2 as objects
 
 
 def misfits(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> dict[str, str]:
-    """Id of each task that is to move -> why. Where no host that takes tasks would fit, they stay."""
+    """Returns, by task id, why each task should move. A task stays if no active host would fit it."""
     return {task.meta.id: why for task, why in misplaced(tasks, nodes) if _fits_another(task, nodes)}
 
 
 def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> Iterable[tuple[objects.Task, str]]:
-    """All that are where they may not be, and why. Of a service that follows hosts the slot goes at once, and what runs
-    to its end does so."""
+    """Yields each task on a host where it may not be, with the reason. Skips global services, whose slot is removed
+    at once, and jobs, which run to completion."""
     known: dict[tuple[str, ...], str | None] = {}
     constrained: dict[str, bool] = {}  # by revision id, so that most tasks are passed over without reading a spec
     for task in tasks:

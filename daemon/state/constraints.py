@@ -1,4 +1,4 @@
-"""Constraints as spec/constraints.py has them; what cannot be read is refused."""
+"""Wraps spec/constraints.py for the daemon, raising Refused for constraints that cannot be parsed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "misfit", "of_task", "
 
 
 def parse(text: str) -> Constraint:
-    """Raises Refused."""
+    """Parses a constraint. Raises Refused."""
     try:
         return constraints.parse(text)
     except ValueError as error:
@@ -24,16 +24,16 @@ def parse(text: str) -> Constraint:
 
 
 def parse_all(texts: Iterable[str]) -> list[Constraint]:
-    """Raises Refused for the first that cannot be read."""
+    """Parses constraints. Raises Refused for the first invalid one."""
     return [parse(text) for text in texts]
 
 
 def of_task(task: objects.Task) -> list[Constraint]:
-    """Those of its spec, and the zone of its slot. Raises Refused."""
+    """Returns the constraints of a task's spec, and one for the zone of its slot. Raises Refused."""
     zone = [Constraint(key=f"{LABEL_PREFIX}{ZONE_LABEL}", equal=True, value=task.zone)] if task.zone else []
     return [*zone, *parse_all(spec_of(task).constraints)]
 
 
 def misfit(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
-    """As `first_refusal`, with the host pools of tenants."""
+    """Returns why the host does not fit, by tenants' host pools or by `first_refusal`; None if it fits."""
     return f"is {why}" if (why := host_refusal(node, tenant)) else first_refusal(needed, node)

@@ -1,4 +1,4 @@
-"""Who keeps tasks off a host, and why. Pure.
+"""Tracks who keeps tasks off a host, and why. Pure.
 
 Each holder has one cordon and removes only its own. A node's availability is that of its strictest cordon.
 """
@@ -13,24 +13,24 @@ OPERATORS = ""  # the holder of what `fairway node cordon` and `drain` set
 
 
 def cordons_of(node: objects.Node) -> list[objects.Cordon]:
-    """Leaders of release 0.1 set only the availability: that counts as an operator's cordon."""
+    """Returns a node's cordons. Leaders of release 0.1 set only the availability: that counts as an operator's."""
     if _strictest(node.cordons) == node.availability:
         return list(node.cordons)
     return [objects.Cordon(availability=node.availability)] if node.availability > objects.AVAILABILITY_ACTIVE else []
 
 
 def set_cordon(node: objects.Node, cordon: objects.Cordon) -> None:
-    """Adds it to `node` in place, or replaces that of its holder."""
+    """Adds the cordon to `node` in place, replacing any of the same holder."""
     _keep(node, [*(each for each in cordons_of(node) if each.holder != cordon.holder), cordon])
 
 
 def remove_cordon(node: objects.Node, holder: str) -> None:
-    """Changes `node` in place."""
+    """Removes the holder's cordon from `node` in place."""
     _keep(node, [each for each in cordons_of(node) if each.holder != holder])
 
 
 def comes_back(node: objects.Node) -> bool:
-    """The host is away for a while only, so tasks wait for their data on it."""
+    """Returns whether the host is cordoned only temporarily, so that tasks wait for their data on it."""
     return any(each.temporary for each in cordons_of(node))
 
 

@@ -1,6 +1,6 @@
-"""Warnings for a change that points a service at other data than before, or at none. Pure.
+"""Warns about a change that points a service at other data than before, or at none. Pure.
 
-Every command that changes a service's spec asks here: deploy, plan, rollback and scale.
+Every command that changes a service's spec calls this: deploy, plan, rollback and scale.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SERVER_OPTIONS = ("addr=", "ip=")
 
 @dataclass(frozen=True)
 class _Data:
-    """What a service finds at one mount target. Equal `key`s are the same data."""
+    """Describes what a service finds at one mount target. Equal `key`s mean the same data."""
 
     key: tuple[object, ...]
     words: str
@@ -40,17 +40,17 @@ _NOTHING = _Data((), "no volume")
 
 
 def data_warnings(store: Store, tenant: str, app: str, specs: Specs) -> list[str]:
-    """Of a deploy, after which the app has exactly these services."""
+    """Returns the warnings for a deploy after which the app has exactly these services."""
     return [*_Change(store, tenant, app, specs, whole_app=True).warnings()]
 
 
 def service_data_warnings(store: Store, after: Service) -> list[str]:
-    """Of a change of one service."""
+    """Returns the warnings for a change of one service."""
     return [*_Change(store, after.meta.tenant, after.app, {after.meta.name: after.spec}, whole_app=False).warnings()]
 
 
 def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
-    """In Docker, another `name` selects another volume. Here the key in the file does."""
+    """Warns about volumes with a new `name`. In Docker that selects another volume; here the key in the file does."""
     for key, spec in sorted(app.volumes.items()):
         before = store.table(Volume).unique("name", (tenant, app.name, key))
         name = spec.shared_name or f"{app.name}_{key}"
@@ -62,7 +62,7 @@ def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator
 
 
 def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin | None) -> Iterator[str]:
-    """Volumes belong to the name of an app, which changes with `name` in the file or with the name of its folder."""
+    """Warns if the app seems renamed, by `name` in the file or by its folder, since volumes belong to its name."""
     table, keys = store.table(Volume), {key for key, spec in app.volumes.items() if not spec.external}
     if not keys or table.by("app", (tenant, app.name)):
         return
@@ -128,7 +128,7 @@ class _Change:
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
 
     def _of_removed(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
-        """A new service that mounts the same target as a removed one may be that service under another name."""
+        """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""
         old = (each for name in self._removed for each in self._mounts(name, self._before[name].spec).items())
         return {target: data for target, data in old if target in new and data.key not in self._kept}
 
@@ -165,7 +165,7 @@ class _Change:
                     yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
     def _passed_over(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
-        """New mounts beside volumes that nothing uses, as when the file was changed while the app was down."""
+        """Warns about new mounts beside unused volumes, as when the file was changed while the app was down."""
         mounts = [(spec, each) for spec in self._specs.values() for each in spec.container.mounts]
         used = {
             (mount.source, has_own_volumes(spec))
@@ -244,7 +244,7 @@ def _filled(volume: Volume) -> bool:
 
 
 def _stem(name: str) -> str:
-    """`data` of a slot's volume `data.2`; otherwise empty."""
+    """Returns `data` for a slot's volume `data.2`; otherwise empty."""
     stem, _, slot = name.rpartition(".")
     return stem if slot.isdecimal() else ""
 

@@ -1,7 +1,7 @@
-"""Which services wait for others before the first task of a new version starts (Compose's depends_on). Pure.
+"""Decides which services wait for others before a new version's first task starts (Compose's depends_on). Pure.
 
-What is waited for must have succeeded as its own present version: where a deploy changes a migration and the web
-service that depends on it, the new web service waits for the new migration, and the old one goes on meanwhile.
+A dependency must have succeeded in its own current version: if a deploy changes a migration and the web service that
+depends on it, the new web service waits for the new migration, and the old one keeps running meanwhile.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ TasksOf = Callable[[str], Sequence[objects.Task]]
 
 
 def held_back(draft: Draft, service: objects.Service) -> str | None:
-    """Which of its dependencies the present version of a service waits for, in words."""
+    """Returns a message naming the dependency that the service's current version waits for, or None."""
 
     def find(name: str) -> objects.Service | None:
         stored = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
@@ -30,16 +30,16 @@ def held_back(draft: Draft, service: objects.Service) -> str | None:
 
 
 def begun_versions(tasks: Iterable[objects.Task]) -> frozenset[int]:
-    """Generations of which a task has had a host. What follows a task of these waits for nothing, whatever the present
-    version waits for; one that never began waits like that."""
+    """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
+    dependency; a generation that never began waits like the current one."""
     return frozenset(task.generation for task in tasks if assigned(task))
 
 
 def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) -> str | None:
-    """None where tasks of its present version may be scheduled; else why not, naming the service waited for.
+    """Returns which service the current version waits for, as a message; None if its tasks may be scheduled.
 
-    `find` gives a service of the same app by name, `tasks_of` the tasks of a service id. A version that has had a task
-    on a host is never held back again: when a dependency fails later, its dependents stay up.
+    `find` gives a service of the same app by name, `tasks_of` the tasks of a service id. A version that has had a
+    task on a host is never held back again: when a dependency fails later, its dependents stay up.
     """
     if not service.spec.depends_on:
         return None
@@ -59,7 +59,7 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
 
 
 def _deployed_now(service: objects.Service) -> bool:
-    """A deploy made its present version; not a restart or a way back, which change nothing that others must know."""
+    """Returns whether a deploy made the current version, not a restart or rollback, which affect no other service."""
     rollout = service.rollout
     if is_job(service.spec) or rollout.generation != service.generation:
         return True
@@ -71,16 +71,16 @@ def _goes_back(service: objects.Service) -> bool:
 
 
 def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """The condition was written for another kind of service: a server never completes, and what has completed never
-    becomes healthy."""
+    """Returns whether the condition was written for another kind of service: a server never completes, and what has
+    completed never becomes healthy."""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
         return not is_job(other.spec) and other.spec.restart.condition == objects.RestartPolicy.CONDITION_ANY
     return any(succeeded(task) and task.generation == other.generation for task in tasks)
 
 
 def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """An operator has scaled it to zero, or no host fits it, or it is cut off: who runs without it may be updated
-    without it."""
+    """Returns whether the dependency is scaled to zero, fits no host or is disconnected. A service that already runs
+    without it may be updated without it."""
     if any(map(kept, tasks)) and all(kept(task) for task in tasks if wanted(task)):
         return True
     if follows_hosts(other.spec):
@@ -91,7 +91,7 @@ def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool
 def _reason(
     service: objects.Service, dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]
 ) -> str:
-    """Empty where the dependency is as it must be."""
+    """Returns why the service waits for this dependency; empty if the condition is met."""
     current = [task for task in tasks if wanted(task) and task.generation == other.generation]
     failed = ""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED and is_job(other.spec):

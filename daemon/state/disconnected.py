@@ -1,4 +1,4 @@
-"""Which slots and hosts the rest of the cluster goes on without, because their tasks are kept. Pure."""
+"""Finds the slots and hosts that are disconnected with kept tasks (`on_disconnect: keep`). Pure."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from raft.store import Store
 
 
 def kept_slots(tasks: Iterable[objects.Task]) -> set[int]:
-    """Of one service: the slots with a kept task and no other one that lives."""
+    """Returns the slots of one service that have a kept task and no live one."""
     tasks = list(tasks)
     slots = {task.slot for task in tasks if kept(task)}
     return slots - {task.slot for task in tasks if alive(task)} if slots else slots
 
 
 def cut_off_hosts(store: Store) -> set[str]:
-    """Ids of the hosts that are down with kept tasks, and of the others that are down in their zones."""
+    """Returns the ids of the hosts that are down with kept tasks, and of other down hosts in their zones."""
     nodes = store.table(objects.Node)
     keeping = {task.node_id for task in store.table(objects.Task).where(kept)}
     zones = {node.meta.labels.get(ZONE_LABEL) for node in filter(None, map(nodes.get, keeping))} - {None}

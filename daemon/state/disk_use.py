@@ -1,4 +1,4 @@
-"""What tenants keep on disks outside sized volumes, and the tasks that hosts stopped for it. Pure."""
+"""Accounts for what tenants write outside sized volumes, and describes tasks that hosts stopped for it. Pure."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _PLACES = {
 
 
 def written_bytes(tenant: objects.Tenant | None) -> int:
-    """On all hosts, as they last reported it."""
+    """Returns the bytes that the tenant has written on all hosts, as they last reported."""
     return sum(tenant.disk_use.written_bytes.values()) if tenant is not None else 0
 
 
 def written_bytes_max(tenant: objects.Tenant) -> int | None:
-    """By both quotas that limit it; None where there is no limit."""
+    """Returns the tighter of the limits from the `written_bytes` and `disk_bytes` quotas; None if neither is set."""
     quota = tenant.quota
     limits = [quota.written_bytes] if quota.HasField("written_bytes") else []
     limits += [max(quota.disk_bytes - tenant.disk_use.sized_bytes, 0)] if quota.HasField("disk_bytes") else []
@@ -44,7 +44,7 @@ def is_disk_stopped(task: objects.Task) -> bool:
 
 
 def leaves_data(task: objects.Task) -> bool:
-    """Whether what a stopped task wrote is still on its host."""
+    """Returns whether what a stopped task wrote is still on its host."""
     stop = task.status.disk_stop
     if stop.place == DiskStop.PLACE_ANONYMOUS_VOLUME:
         return not is_job(spec_of(task))
@@ -52,7 +52,7 @@ def leaves_data(task: objects.Task) -> bool:
 
 
 def stop_reason(stop: DiskStop) -> str:
-    """Continues the name of the task."""
+    """Returns why a task was stopped, as a phrase to follow its name."""
     where = _PLACES.get(stop.place, "its files").format(name=stop.name[:NAME_CHARACTERS_MAX])
     if stop.reason == DiskStop.REASON_INODES:
         return f"was using up the inodes of {stop.node} and was stopped: {plural(stop.files, 'file')} in {where}"
@@ -63,7 +63,7 @@ def stop_reason(stop: DiskStop) -> str:
 
 
 def stop_advice(task: objects.Task, stop: DiskStop) -> str:
-    """What an operator does to get the task running again."""
+    """Returns what an operator should do to get the task running again."""
     spec, name = spec_of(task), f"{task.app}/{task.service}"
     again = "run it again" if spec.job.once else f"`fairway {'trigger' if is_job(spec) else 'restart'} {name}`"
     steps = []
@@ -82,5 +82,5 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
 
 
 def stop_message(task: objects.Task, stop: DiskStop) -> str:
-    """For the task's status."""
+    """Returns the status message of a task that was stopped for its disk use."""
     return f"it {stop_reason(stop)}. It does not restart by itself: {stop_advice(task, stop)}"

@@ -1,4 +1,4 @@
-"""Which host names an app may serve: by granted domains, and beside apps that its deployer cannot change. Pure."""
+"""Decides which host names an app may serve, given granted domains and apps that its deployer cannot change. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ByHost = dict[str, list[Route]]
 
 
 class Domains:
-    """For the routes of one app."""
+    """Checks the host names in one app's routes."""
 
     def __init__(self, store: Store, tenant: str, app: str) -> None:
         self._app = app
@@ -31,7 +31,7 @@ class Domains:
         self._protected = _by_host(each for each in services if each.app != app and each.meta.id not in named)
 
     def check(self, route: Route, host: str, where: str) -> None:
-        """Raises Refused (DENIED)."""
+        """Raises Refused (DENIED) if the app may not serve this host name with this route."""
         if problem := self._problem(route, host):
             raise Refused(f"{where}: {problem}", Kind.DENIED)
 
@@ -73,7 +73,8 @@ class Domains:
         )
 
     def _changes_tls(self, route: Route, host: str) -> bool:
-        """A certificate applies to all routes of its names, and redirects them to HTTPS."""
+        """Returns whether the route changes another app's TLS: a certificate applies to all routes of its names, and
+        redirects them to HTTPS."""
         if not route.HasField("tls") or not any(host in names_covering(name)[:2] for name in self._protected):
             return False
         known = (*self._own.get(host, ()), *self._protected.get(host, ()))
@@ -81,7 +82,7 @@ class Domains:
 
 
 def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
-    """Of a tenant as it is to be stored. Raises Refused."""
+    """Validates the domains reserved for apps, in a tenant that is about to be stored. Raises Refused."""
     reserved = app_domains(tenant)
     if len(reserved) < len(set(tenant.app_domains)):
         raise Refused("a domain can be reserved for one app only")
@@ -95,7 +96,7 @@ def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
 
 
 def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
-    """The most specific domain decides. Empty: any app of the tenant."""
+    """Returns the app that a host name is reserved for, by the most specific domain; empty for any app."""
     return reserved.get(max((domain for domain in reserved if is_within(host, domain)), key=len, default=""), "")
 
 

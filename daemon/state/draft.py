@@ -33,7 +33,7 @@ from spec.words import bytes_text
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-Keyed = tuple[tuple[str, str], objects.Task]  # after its key in the plan
+Keyed = tuple[tuple[str, str], objects.Task]  # a task's key in the draft, and the task
 
 CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
 WHOLE_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
@@ -41,7 +41,7 @@ _MESSAGES = {kind.message.__name__: kind.message for kind in KINDS}
 
 
 class Draft:
-    """Not for two threads. `now_unix_ms` is the time of the whole pass, `new_id` gives fresh ids."""
+    """Holds a plan's changes; not thread-safe. `now_unix_ms` is the time of the whole pass, `new_id` makes ids."""
 
     def __init__(
         self, store: Store, now_unix_ms: int, new_id: Callable[[], str], boundary: FaultBoundary = NO_BOUNDARY
@@ -81,7 +81,7 @@ class Draft:
         self._checked.clear()
 
     def needs(self, feature_level: int) -> None:
-        """Has the transaction refused in a cluster below this feature level."""
+        """Makes the commit fail in a cluster below this feature level."""
         self._level = max(self._level, feature_level)
 
     def check(self, stored: Message) -> None:
@@ -90,7 +90,7 @@ class Draft:
 
     @cached_property
     def pools(self) -> Pools:
-        """What the volumes of all tenants have reserved. Who places one counts it here."""
+        """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
         others = () if whole(self.store) is self.store else whole(self.store).table(objects.Volume)
         own = self.store.table(objects.Volume)
         granted = {each.meta.name: each.pools for each in whole(self.store).table(objects.Tenant) if each.isolated}
@@ -103,14 +103,14 @@ class Draft:
 
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:
-        """As they are stored, by service id, slot and run."""
+        """Returns the stored resumable tasks by service id, slot and run, ignoring the draft's changes."""
         found: dict[tuple[str, int, int], list[objects.Task]] = {}
         for task in self.store.table(objects.Task).where(resumable):
             found.setdefault((task.service_id, task.slot, task.run), []).append(task)
         return found
 
     def newest_task_unix_ms(self, service_id: str) -> int:
-        """Of the stored tasks of a service, as `age_key` sorts them; 0 where it has none."""
+        """Returns the time of a service's newest stored task, as `age_key` sorts them; 0 if it has none."""
         if service_id not in self._newest_unix_ms:
             tasks = self.store.table(objects.Task).by("service", service_id)
             self._newest_unix_ms[service_id] = max(map(order_unix_ms, tasks), default=0)
@@ -118,11 +118,11 @@ class Draft:
 
     @property
     def full(self) -> bool:
-        """No further change should be begun in this pass."""
+        """Returns whether the draft is so large that this pass should begin no further change."""
         return len(self._changed) >= CHANGES_MAX or self.size_bytes >= PLAN_BYTES_MAX
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether changes of that size, which must be made together, fit into this pass; into an empty one any do."""
+        """Returns whether an atomic set of changes of this size fits into the pass. Anything fits an empty draft."""
         return not self._changed or self.size_bytes + size_bytes <= WHOLE_BYTES_MAX
 
     def isolate(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
@@ -152,12 +152,12 @@ class Draft:
             self.wake_at_unix_ms = unix_ms
 
     def take_wake(self) -> int | None:
-        """The time that was asked for since the last call."""
+        """Returns and clears the earliest time that `wake_at` has requested."""
         unix_ms, self.wake_at_unix_ms = self.wake_at_unix_ms, None
         return unix_ms
 
     def get(self, message: type[M], identifier: str) -> M | None:
-        """As the plan leaves it so far. Read only: use `edit` to change it."""
+        """Returns an object with the draft's changes applied. It is read-only: use `edit` to change it."""
         key = (message.__name__, identifier)
         if key in self._changed:
             laid_over: Any = self._changed[key]
@@ -165,7 +165,7 @@ class Draft:
         return self.store.get(message, identifier)
 
     def edit(self, stored: M) -> M:
-        """The object that the plan may change in place; the same one each time."""
+        """Returns a copy of the object that the plan may change in place; the same copy each time."""
         key = (type(stored).__name__, meta_of(stored).id)
         self._remember(key)
         known: Any = self._changed.get(key)
@@ -189,7 +189,7 @@ class Draft:
         return fresh
 
     def update(self, changed: Message) -> None:
-        """Lays a changed copy over the object that it was made of."""
+        """Replaces an object with a changed copy of it."""
         key = (type(changed).__name__, meta_of(changed).id)
         self._remember(key)
         self._changed[key] = changed
@@ -201,19 +201,19 @@ class Draft:
         self._changed[key] = None
 
     def forget_unchanged(self, message: type[M], identifier: str) -> None:
-        """Takes back an `edit` that has changed nothing, and that nobody holds on to: it need not fill the plan."""
+        """Drops an `edit` that changed nothing, so that it does not fill the draft. Nobody may still hold the copy."""
         key = (message.__name__, identifier)
         if (edited := self._changed.get(key)) is not None and edited == self.store.get(message, identifier):
             del self._changed[key]
 
     def changed(self, message: type[M]) -> dict[str, M | None]:
-        """What the plan has edited, created or deleted (None) so far, by id."""
+        """Returns the objects that the plan has edited, created or deleted (None) so far, by id."""
         name = message.__name__
         found: dict[str, Any] = {key[1]: each for key, each in self._changed.items() if key[0] == name}
         return found
 
     def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
-        """All tasks of a service, or of these slots of it, as the plan leaves them so far, in no order."""
+        """Returns the tasks of a service, or of these slots of it, with the draft's changes applied, in no order."""
         found: list[Any] = []
         for slot in (None,) if slots is None else slots:
             for row in (self._stored_tasks(service_id, slot), self._created.get((service_id, slot), ())):
@@ -221,12 +221,12 @@ class Draft:
         return [task for task in found if task is not None]
 
     def tasks(self) -> Iterator[objects.Task]:
-        """All tasks of the cluster as the plan leaves them so far."""
+        """Yields all tasks of the cluster, with the draft's changes applied."""
         tasks = self.store.table(objects.Task).by_id() | self.changed(objects.Task)
         return (task for task in tasks.values() if task is not None)
 
     def volumes(self) -> Iterator[objects.Volume]:
-        """All volumes of the cluster as the plan leaves them so far."""
+        """Yields all volumes of the cluster, with the draft's changes applied."""
         for stored in self.store.table(objects.Volume):
             volume = self.get(objects.Volume, stored.meta.id)
             if volume is not None:
@@ -313,5 +313,5 @@ def preview(plan: Plan[object], store: Store, now_unix_ms: int, new_id: Callable
 
 
 def slot_of(task: objects.Task) -> tuple[tuple[str, int]]:
-    """For `Table.grouped`."""
+    """Returns a task's service id and slot, as a key for `Table.grouped`."""
     return ((task.service_id, task.slot),)

@@ -1,9 +1,10 @@
-"""What balancers and DNS use, derived from services and tasks and never stored. Pure.
+"""Derives the endpoints and frontends for balancers and DNS from services and tasks; they are never stored. Pure.
 
-A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not
-ready, so that it gets no new connections and keeps those it has until it ends. One whose host is down is gone,
-unless only the host's daemon is away (services/absences.py). A kept task stays an endpoint that is not ready: hosts
-that return from a cut one by one go on using it (daemon/agent/disconnected/endpoints.py).
+A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready,
+so that it gets no new connections and keeps those it has until it ends. A task whose host is down has no endpoint,
+unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). A kept task stays an endpoint
+that is not ready: hosts that return from a partition one by one keep using it
+(daemon/agent/disconnected/endpoints.py).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from raft.store import Store
 from spec.templates import TemplateError
 from spec.zones import is_kept
 
-ENDPOINTS_LABEL, ALL, NEEDED = "endpoints", "all", "needed"  # of a node: which ones it is told
-ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters are told all by default
+ENDPOINTS_LABEL, ALL, NEEDED = "endpoints", "all", "needed"  # node label: which endpoints it gets
+ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters get all endpoints by default
 
 
 def partial_by_default(store: Store) -> bool | None:
-    """Whether workers are told only the endpoints that they need; None while no host may be: older builds take an
-    address that they do not know for nobody's, and ask any host for names."""
+    """Returns whether workers get only the endpoints that they need. Returns None while no host may, since older
+    builds treat an unknown address as unused, and ask any host to resolve names."""
     if level_of(store) < MONITORING_LEVEL:
         return None
     if any(cluster.network.trusted_cidrs for cluster in store.table(objects.Cluster)):
@@ -41,7 +42,7 @@ def partial_by_default(store: Store) -> bool | None:
 
 
 def is_partial(node: objects.Node, by_default: bool | None) -> bool:
-    """Whether a host is told only the endpoints that it needs."""
+    """Returns whether a host gets only the endpoints that it needs."""
     label = node.meta.labels.get(ENDPOINTS_LABEL)
     if by_default is None or label == ALL:
         return False
@@ -49,8 +50,8 @@ def is_partial(node: objects.Node, by_default: bool | None) -> bool:
 
 
 def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> objects.Endpoint | None:
-    """The task's endpoint; None where there is nothing to send to. `starting`: also before it runs. Other hosts must
-    know it by then, or they refuse its first connections, and those of its init tasks."""
+    """Returns the task's endpoint, or None if there is nothing to send to. With `starting`, a task has one before it
+    runs: other hosts must know it by then, or they refuse its first connections and those of its init tasks."""
     absent = task.absence.reachable or (starting and kept(task))
     first = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
     if not absent and not first <= task.status.state <= objects.TASK_STATE_STOPPING:
@@ -91,7 +92,7 @@ def _hostname(task: objects.Task, node: objects.Node) -> str:
 
 
 def weight_of(store: Store, task: objects.Task, node: objects.Node) -> int:
-    """The task's share where its service is balanced by weights, 0 where it is not."""
+    """Returns the task's weight if its service is balanced by weights, otherwise 0."""
     service = store.get(objects.Service, task.service_id)
     if service is None or not service.spec.HasField("balance"):
         return 0
@@ -107,7 +108,7 @@ def weight_of(store: Store, task: objects.Task, node: objects.Node) -> int:
 
 
 def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | None:
-    """The service's frontend; None where it has no network or is being removed."""
+    """Returns the service's frontend, or None if it has no network or is being removed."""
     if service.removing or not service.spec.networks:
         return None
     found = {
@@ -120,7 +121,7 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
 def frontend_with(
     service: objects.Service, network_ids: Mapping[str, str], export: ExportSpec | None = None
 ) -> objects.Frontend:
-    """`network_ids` has the ids of the service's networks by their names in its file."""
+    """Builds a service's frontend. `network_ids` maps the network names in its Compose file to ids."""
     networks = []
     aliases: dict[str, objects.StringList] = {}
     fixed: dict[str, objects.StringList] = {}
@@ -164,7 +165,7 @@ def _canary_of(service: objects.Service) -> Canary | None:
 
 
 def endpoints(store: Store) -> Iterator[objects.Endpoint]:
-    """All of the cluster."""
+    """Yields all endpoints of the cluster."""
     for task in store.table(objects.Task):
         endpoint = endpoint_of(store, task)
         if endpoint is not None:
@@ -172,7 +173,7 @@ def endpoints(store: Store) -> Iterator[objects.Endpoint]:
 
 
 def frontends(store: Store) -> Iterator[objects.Frontend]:
-    """All of the cluster."""
+    """Yields all frontends of the cluster."""
     for service in store.table(objects.Service):
         frontend = frontend_of(store, service)
         if frontend is not None:

@@ -18,7 +18,7 @@ def may_export(store: Store, asker: Asker) -> bool:
 
 
 def export_of(store: Store, service: objects.Service) -> ExportSpec | None:
-    """As it is in effect, with its ports."""
+    """Returns the service's export with its ports filled in, or None if it has none or is not allowed one."""
     if not has_export(service):
         return None
     if not may_export(store, Asker.deploying(store, service.meta.tenant, service.app, service.meta.name)):

@@ -1,4 +1,4 @@
-"""What this cluster exports to other regions, and what it takes from their catalogues. Pure."""
+"""Builds the catalogue of services exported to other regions, and validates theirs. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 
 
 def catalogue_for(store: Store, region: str) -> list[RegionExport]:
-    """What a peer may call, in a stable order."""
+    """Returns the exports that a peer region may call, in a stable order."""
     services = store.table(objects.Service).where(has_export)
     if not services:
         return []
@@ -45,7 +45,7 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
 
 
 def entry_for(frontend: objects.Frontend, region: str, policies: Policies, networks: Networks) -> RegionExport:
-    """Without ports where nobody in that region may call it."""
+    """Returns a frontend's catalogue entry, which has no ports if nobody in that region may call it."""
     target = frontend_value(frontend)
     entry = RegionExport(tenant=target.tenant, app=target.app, service=target.service)
     for port in frontend.export.ports:
@@ -60,7 +60,7 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
 
 
 def usable_exports(entries: Iterable[RegionExport]) -> list[RegionExport]:
-    """Of a peer's catalogue: the entries that are well-formed, each once."""
+    """Returns the well-formed entries of a peer's catalogue, without duplicates."""
     found = {name_of(each): each for each in entries if _is_well_formed(each)}
     return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
 

@@ -1,4 +1,4 @@
-"""What secrets and configs are called in messages. Pure."""
+"""Formats secrets and configs for messages. Pure."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ KIND_WORDS: dict[int, str] = {objects.FILE_KIND_SECRET: "secret", objects.FILE_K
 
 
 def format_file_kind(kind: int) -> str:
-    """ "secret" or "config"."""
+    """Returns "secret" or "config", or "file" for an unknown kind."""
     return KIND_WORDS.get(kind, "file")
 
 
 def words_of(mount: objects.FileMount) -> str:
-    """ "secret db-password (version 2)"."""
+    """Formats a mount as "secret db-password (version 2)"."""
     return f"{format_file_kind(mount.kind)} {mount.name} (version {mount.version})"

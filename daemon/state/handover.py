@@ -1,7 +1,7 @@
-"""Data from one task to the next: who must have ended before another may open it, and on which host it is. Pure.
+"""Hands data from one task to the next: decides which task must end first, and which host has the data. Pure.
 
-Two tasks never have the same data open while one of them is being stopped, whichever services they are of. Volumes
-without a name are taken over by the next task of the slot, where that is on the same host.
+Two tasks never have the same data open while one of them is being stopped, even if they belong to different
+services. The next task of a slot takes over its anonymous volumes if it is on the same host.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Mounts = Mapping[str, Sequence[objects.Mount]]
 def waits_for_holder(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]
 ) -> str:
-    """Which task that is being stopped has data of `task` open still, in words; empty where none has."""
+    """Returns a message naming a stopping task that still has `task`'s data open; empty if there is none."""
     mounts: dict[str, Mounts] = {}  # by task
 
     def mounts_of(each: objects.Task, volume: objects.Volume) -> Sequence[objects.Mount]:
@@ -45,7 +45,7 @@ def waits_for_holder(
     for volume in volumes:
         for other in stopping[volume.node_id]:
             own, theirs = mounts_of(task, volume), mounts_of(other, volume)
-            if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # nobody minds who else reads
+            if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # readers do not conflict
                 return _message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
@@ -58,8 +58,8 @@ def waits_for_holder(
 
 
 def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> tuple[str, objects.Task | None]:
-    """The host with the data that `task` may take over, where that takes tasks or is about to again; and the task that
-    still has them."""
+    """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
+    that still holds the data."""
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is None or not has_local_data(before):
         return "", None
@@ -74,12 +74,12 @@ def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node])
 
 
 def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """Why the next task of a slot waits for `before`, which is being stopped."""
+    """Returns why the next task of a slot waits for `before`, which is being stopped."""
     return _message(before, nodes, "it takes over the data of its volumes without a name")
 
 
 def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
-    """The first task that had the volumes without a name which `task` takes over on that host; empty: none."""
+    """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is None or before.node_id != node_id or not before.status.keeps_data or not gone(before):
         return ""
@@ -87,7 +87,7 @@ def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
 
 
 def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
-    """The newest of the slot's earlier tasks that was started."""
+    """Returns the newest of the slot's earlier tasks that was started."""
     tasks = draft.tasks_of(task.service_id, (task.slot,))
     ran = [each for each in tasks if each.meta.id != task.meta.id and assigned(each) and each.status.started_unix_ms]
     return max(ran, key=age_key, default=None)
@@ -96,7 +96,7 @@ def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
 def _stopping(
     draft: Draft, stored: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Iterable[objects.Task]:
-    """Tasks that are told to stop and have not ended, on hosts that are up."""
+    """Yields the tasks that were told to stop and are not yet cleaned up, on hosts that are up."""
     for each in stored:
         other = draft.get(objects.Task, each.meta.id)
         if other is None or wanted(other) or gone(other) or other.meta.id == task.meta.id:
@@ -107,7 +107,7 @@ def _stopping(
 
 
 def _mounts(draft: Draft, task: objects.Task) -> Mounts:
-    """Where a task has volumes, by whatever names: by volume id."""
+    """Returns a task's mounts of named volumes by volume id, whatever names it uses for them."""
     ids = {}
     for name in named_volumes(spec_of(task)):
         volume = volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)

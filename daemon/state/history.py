@@ -1,4 +1,4 @@
-"""What events and audit records call an object, and whose they are. Pure."""
+"""Names objects in events and audit records, and finds the owner of an event. Pure."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def owner_of_event(event: objects.Event) -> Owner:
 
 
 def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
-    """Whether that moment belongs to an earlier tenant of the same name, which was removed."""
+    """Returns whether that time belongs to an earlier, removed tenant of the same name."""
     tenant = whole(store).table(objects.Tenant).unique("name", name)
     return name != DEFAULT_TENANT and (tenant is None or unix_ms < tenant.meta.created_unix_ms)
 

@@ -1,4 +1,4 @@
-"""Published ports and the programs that listen on the hosts themselves, which keep their ports. Pure."""
+"""Finds conflicts between published ports and programs that listen on the hosts, which keep their ports. Pure."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ NAMES_SHOWN_MAX = 3
 
 
 def listener_at(node: objects.Node, port: HostPort) -> objects.HostListener | None:
-    """What keeps a published port from working on a host, at one of its addresses at least."""
+    """Returns the listener that blocks a published port on at least one address of the host, if any."""
     protocol, number, address = port
     if address and not _has_address(node, address):
         return None
     for each in node.description.listeners:
         if (each.protocol, each.port) != (protocol, number):
             continue
-        # A program of the loopback is in nobody's way but who asks there.
+        # A listener on the loopback blocks only a port that is published at that address.
         if not each.address or each.address == address or (not address and not _is_loopback(each.address)):
             return each
     return None
 
 
 def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[str]) -> None:
-    """Raises Refused (CONFLICT) where a service would publish a port that hosts are listened on at themselves.
+    """Raises Refused (CONFLICT) if a service would publish a port on which a host's own program listens.
 
-    `own_services`: ids of the app's services as they are; their tasks may share a host's network and end with this
-    deploy. A port of mode host is refused where no host has it free: else the scheduler finds one.
+    `own_services` has the ids of the app's current services, whose tasks may use the host's network and end with
+    this deploy. A host-mode port is refused only if no host has it free; otherwise the scheduler finds one.
     """
     if not any(port.published for spec in app.services.values() for port in spec.ports):
         return
@@ -55,13 +55,13 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
 
 
 def listens(node: objects.Node, port: HostPort) -> bool:
-    """Whether a program of the host has the port; a task that has it ends before long."""
+    """Returns whether a program of the host holds the port. Tasks do not count, since they end soon."""
     found = listener_at(node, port)
     return found is not None and not found.container_id
 
 
 def program_of(store: Store, node: objects.Node, listener: objects.HostListener) -> str:
-    """For messages. Only those who see the host's listeners, and the task if it is one, learn its name."""
+    """Returns the listener's name for a message, if the caller may see the host's listeners and any task behind it."""
     named = nameable(store)
     shown = named.get(objects.Node, node.meta.id) or objects.Node()
     task_id = listener.container_id

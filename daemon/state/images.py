@@ -1,4 +1,4 @@
-"""Which image of the cluster a service means. Pure."""
+"""Resolves image references to the cluster's images, and finds which images are in use. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ IMAGES_LABEL = "images"  # of a node; "all": it fetches every image ahead in a c
 
 
 class ImageScope(NamedTuple):
-    """A namespace of images: an isolated tenant's, one app's, or the one that all other tenants share."""
+    """Identifies a namespace of images: an isolated tenant's, one app's, or the one that all other tenants share."""
 
     tenant: str = ""
     app: str = ""
@@ -40,7 +40,7 @@ def scope_of(image: objects.Image) -> ImageScope:
 
 
 class Importer(NamedTuple):
-    """Who loads, pulls or tags an image."""
+    """Describes the caller who loads, pulls or tags an image."""
 
     tenant: str
     scopes: Scopes  # that get the image
@@ -48,26 +48,26 @@ class Importer(NamedTuple):
 
     @property
     def owner(self) -> str:
-        """The tenant whose quota counts the image."""
+        """Returns the tenant whose quota counts the image."""
         return self.scopes[0].tenant or DEFAULT_TENANT
 
     def lookup(self, store: Store, scope: ImageScope) -> Scopes:
-        """Where the users of one of its scopes look for images."""
+        """Returns the scopes in which users of `scope` look up images."""
         return app_scopes(store, self.tenant, scope.app)
 
 
 def tenant_scope(store: Store, tenant: str) -> ImageScope:
-    """Where the images for all apps of a tenant go."""
+    """Returns the scope for images that all apps of a tenant use."""
     return ImageScope(tenant) if isolated_tenant(store, tenant) else SHARED
 
 
 def name_on_hosts(scope: ImageScope, name: str, manifest_digest: str) -> str:
-    """containerd has one namespace, in which plain tags are the shared images'."""
+    """Returns an image's name in containerd, whose single namespace keeps plain tags for shared images."""
     return name if scope == SHARED else with_digest(name, manifest_digest)
 
 
 def app_scopes(store: Store, tenant: str, app: str) -> Scopes:
-    """An app's own images come before its tenant's, and those before the shared ones."""
+    """Returns an app's scopes in lookup order: its own, its tenant's, then the shared one unless it is isolated."""
     own = (ImageScope(tenant, app), ImageScope(tenant))
     return own if isolated_tenant(store, tenant) else (*own, SHARED)
 
@@ -77,13 +77,13 @@ def scopes_for(store: Store, user: objects.Service | objects.Task) -> Scopes:
 
 
 def image_named(store: Store, scope: ImageScope, name: str) -> objects.Image | None:
-    """`name` is normalised."""
+    """Returns the image with this normalised name in one scope, if any."""
     return store.table(objects.Image).unique("name", (*scope, name) if scope.tenant else name)
 
 
 def find_image(store: Store, scopes: Scopes, reference: str) -> objects.Image | None:
-    """The image that a name (redis, redis:7, registry.example/team/app@sha256:...) stands for now; None
-    where the scopes have none such, or the name is no name of an image. Never project files."""
+    """Returns the image that a reference (redis, redis:7, registry.example/team/app@sha256:...) resolves to now, or
+    None if the scopes have none or the reference is invalid. Never returns project files."""
     try:
         name = normalise_reference(reference)
     except InvalidRequest:
@@ -107,12 +107,12 @@ def _first_in(scopes: Scopes, images: Iterable[objects.Image]) -> objects.Image 
 
 
 def image_names(container: objects.ContainerSpec) -> list[str]:
-    """Its own image and those of its init tasks."""
+    """Returns the names of a container's image and of its init tasks' images."""
     return [name for name in (container.image, *(init.image for init in container.init_tasks)) if name]
 
 
 def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
-    """Of what a task needs besides its own image: its init tasks' images, and files of its project."""
+    """Yields the digests that a task needs besides its own image: init tasks' images and project files."""
     for init in container.init_tasks:
         if init.image_digest:
             yield init.image_digest
@@ -120,32 +120,32 @@ def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
 
 
 def project_file_digests(container: objects.ContainerSpec) -> Iterator[str]:
-    """Of the files of its project."""
+    """Yields the digests of the project files that a container mounts."""
     for mount in container.mounts:
         if mount.shipped.digest:
             yield mount.shipped.digest
 
 
 def is_on_demand(feature_level: int, host_count: int) -> bool:
-    """Whether most hosts fetch only the images of their tasks, and of those that will take their place."""
+    """Returns whether most hosts fetch only the images of their tasks and of those tasks' replacements."""
     return feature_level >= MONITORING_LEVEL and host_count > EVERYWHERE_HOSTS_MAX
 
 
 def keeps_all_images(node: objects.Node | None) -> bool:
-    """Also where images are fetched on demand."""
+    """Returns whether the host fetches every image even when others fetch on demand."""
     return node is not None and (node.voter or node.meta.labels.get(IMAGES_LABEL) == "all")
 
 
 def next_images(service: objects.Service | None, task: objects.Task) -> list[str]:
-    """Digests of the images that the task lacks to be of its service's present version."""
+    """Returns the digests of the images that the service's current version needs and this task lacks."""
     if service is None or service.generation == task.generation or task.desired != objects.DESIRED_STATE_RUNNING:
         return []
     return sorted(digests_of(service).difference(digests_of(task), project_file_digests(service.spec.container)))
 
 
 def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
-    """A host does not hold yet the images that the service's next task there is made of, and others do, of whom it
-    fetches them. Files of the project do not count: a worker gets them only once it has the task."""
+    """Returns whether a host is still fetching, from other hosts, an image for the service's next task there.
+    Project files do not count: a worker gets them only once it has the task."""
     if is_on_demand(level_of(store), len(store.table(objects.Node))):
         tasks = (task for task in store.table(objects.Task).by("node", node_id) if task.service_id == service.meta.id)
         told = any(next_images(service, task) for task in tasks if not gone(task))
@@ -159,7 +159,7 @@ def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
 
 
 def missing_image(reference: str) -> str:
-    """What is said of a task whose image the cluster does not have."""
+    """Returns the message for a task whose image the cluster does not have."""
     return (
         f"image {reference} is not in the cluster: pull it with `fairway image pull {reference}`, or load it with "
         "`fairway image load FILE`"
@@ -167,7 +167,7 @@ def missing_image(reference: str) -> str:
 
 
 def replaced_image(reference: str) -> str:
-    """What is said of a task made for content that the image's name does not stand for any more."""
+    """Returns the message for a task whose image name now refers to other content."""
     return (
         f"image {reference} has other content in the cluster now than when this was deployed: deploy again to "
         "use it, or load the earlier one with `fairway image load FILE`"
@@ -175,7 +175,7 @@ def replaced_image(reference: str) -> str:
 
 
 def unneeded(store: Store) -> list[objects.Image]:
-    """What no service, revision or task is made of, and no service names."""
+    """Returns the images that no service, revision, task or maintenance run uses, and that no service names."""
     used, packages = images_in_use(store), packages_in_use(whole(store))
     named = {
         (scopes_for(store, service), name)
@@ -194,13 +194,13 @@ def unneeded(store: Store) -> list[objects.Image]:
 
 
 def packages_in_use(store: Store) -> set[str]:
-    """Manifest digests of the packages of Fairway that open maintenance runs install."""
+    """Returns the manifest digests of the Fairway packages that unfinished maintenance runs install."""
     return {run.spec.package.files_digest for run in store.table(Maintenance) if not has_ended(run)} - {""}
 
 
 def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
-    """The manifest digests that services, their earlier revisions and tasks are made of, each with the scopes in which
-    its users look for it. Covers all tenants, since some share their images."""
+    """Returns the manifest digests that services, their earlier revisions and tasks use, each with the scopes in
+    which they are looked up. Covers all tenants, since some share their images."""
     store = whole(store)
     uses: list[Any] = store.table(objects.Task).group_keys(_of_task)
     uses += store.table(objects.Service).group_keys(_of_service)

@@ -1,4 +1,4 @@
-"""The exports of other regions as this cluster's hosts get them, each with a virtual address of this cluster. Pure."""
+"""Imports other regions' exported services for this cluster's hosts, each with a local virtual address. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LEASES_AT_ONCE_MAX = 500
 
 
 def has_calls(region: Region) -> bool:
-    """Whether calls pass to it and from it. They do while its leader is silent."""
+    """Returns whether calls pass to and from the region. They still do while its leader is silent."""
     return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
 
 
@@ -32,7 +32,7 @@ def concerns_imports(batch: ChangeBatch) -> bool:
 
 
 def region_items(store: Store) -> dict[str, HostItem]:
-    """By their keys. The tasks of a rehearsal call no other region."""
+    """Returns the host items for regions and imports by key; none in a rehearsal, which calls no other region."""
     if is_rehearsal(store):
         return {}
     items, vips = [], {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
@@ -54,7 +54,7 @@ def region_items(store: Store) -> dict[str, HostItem]:
 
 
 def plan_import_addresses(draft: Draft) -> None:
-    """The next step to one lease for each import. One that finds the pool full waits, without a name."""
+    """Takes a bounded step toward one address lease per import. If the pool is full, an import waits unnamed."""
     pool, leases = LeasePool(draft.store), _leases(draft.store)
     regions = draft.store.table(Region).where(has_calls)
     wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}

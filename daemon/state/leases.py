@@ -1,9 +1,9 @@
-"""Names, addresses and ports that have one holder at a time: what is free, as leases for a transaction.
+"""Allocates names, addresses and ports that have one holder at a time, as leases.
 
-A lease is created in the transaction that creates or assigns its holder, and its name is unique in the
-store: where two plans chose the same, the second is refused as a duplicate and planned anew. Free values
-are found by asking the store for the name, so a plan costs what it hands out, not what exists. The search
-begins at a place given by the holder's id, so a value that was just given back is seldom the next one.
+A lease is created in the transaction that creates or assigns its holder, and its name is unique in the store: if two
+plans choose the same, the second is refused as a duplicate and planned again. Free values are found by looking up
+names in the store, so a plan's cost depends on what it allocates, not on what exists. The search starts at a
+position derived from the holder's id, so a value that was just released is seldom the next one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ HostPort = tuple[str, int, str]  # protocol, number, address ("": every address 
 
 
 def clash(one: HostPort, other: HostPort) -> bool:
-    """Whether both are the same port at an address that both mean."""
+    """Returns whether both are the same port at overlapping addresses."""
     return one[:2] == other[:2] and (one[2] == other[2] or not one[2] or not other[2])
 
 
@@ -34,12 +34,12 @@ def host_port(port: objects.PortSpec) -> HostPort:
 
 
 def host_ports(spec: objects.ServiceSpec) -> tuple[HostPort, ...]:
-    """What each task of the service publishes on its own host alone (mode host)."""
+    """Returns the host-mode ports, which each task publishes only on its own host."""
     return tuple(host_port(port) for port in spec.ports if port.published and port.mode == objects.PortSpec.MODE_HOST)
 
 
 def port_text(port: HostPort) -> str:
-    """ "8080/tcp", "8080/tcp at 192.0.2.1" """
+    """Formats a port as "8080/tcp" or "8080/tcp at 192.0.2.1"."""
     protocol, number, address = port
     return f"{number}/{protocol}" + (f" at {address}" if address else "")
 
@@ -50,7 +50,7 @@ RESERVED_ADDRESSES = 3  # of a host's block: network, tunnel (first host address
 
 
 def block_count(settings: objects.NetworkSettings) -> int:
-    """For how many hosts the pool has room: without its first block, and those that the VIP pool takes."""
+    """Returns how many hosts the pool has blocks for, excluding its first block and those in the VIP pool."""
     pool, vips = ipaddress.IPv4Network(settings.host_pool), ipaddress.IPv4Network(settings.vip_pool)
     count = 1 << (settings.host_prefix_bits - pool.prefixlen)
     if not vips.subnet_of(pool):
@@ -72,8 +72,8 @@ class LeasePool:
         self._last_ordinals: dict[str, int] = {}  # by what they number
 
     def host_block(self, node_id: str) -> tuple[objects.Lease, str]:
-        """A lease and the CIDR of a host's block; the first block of the pool stays unused, so that no
-        host's block contains the pool's own network address. Raises Refused (EXHAUSTED)."""
+        """Returns a lease and the CIDR of a host's block. The pool's first block stays unused, so that no host's
+        block contains the pool's own network address. Raises Refused (EXHAUSTED)."""
         settings = self._settings()
         pool = ipaddress.ip_network(settings.host_pool)
         bits = settings.host_prefix_bits
@@ -97,19 +97,19 @@ class LeasePool:
         )
 
     def node_ordinal(self, node_id: str, wanted: int = 0) -> tuple[objects.Lease, int]:
-        """A lease and a number from 1 to 65535, which is `wanted` if that is free. Raises Refused (EXHAUSTED)."""
+        """Returns a lease and a number from 1 to 65535: `wanted` if that is free. Raises Refused (EXHAUSTED)."""
         if wanted and (lease := self._take(f"ordinal/node/{wanted}", objects.Lease.KIND_NODE_ORDINAL, node_id)):
             return lease, wanted
         return self._ordinal("node", objects.Lease.KIND_NODE_ORDINAL, node_id)
 
     def network_ordinal(self, network_id: str) -> tuple[objects.Lease, int]:
-        """A lease and a number from 1 to 65535. Raises Refused (EXHAUSTED)."""
+        """Returns a lease and a number from 1 to 65535. Raises Refused (EXHAUSTED)."""
         return self._ordinal("network", objects.Lease.KIND_NETWORK_ORDINAL, network_id)
 
     def vip(
         self, holder_id: str, kind: objects.Lease.Kind.ValueType = objects.Lease.KIND_VIP
     ) -> tuple[objects.Lease, str]:
-        """A lease and the virtual address of a service or an import. Raises Refused (EXHAUSTED)."""
+        """Returns a lease and a virtual address for a service or an import. Raises Refused (EXHAUSTED)."""
         pool = ipaddress.ip_network(self._settings().vip_pool)
         found = self._address(pool, 1, "vip", kind, holder_id)
         if found is None:
@@ -121,8 +121,8 @@ class LeasePool:
         return found
 
     def task_address(self, node: objects.Node, task_id: str) -> tuple[objects.Lease, str]:
-        """A lease and an address of the node's block: never its network, tunnel or broadcast address.
-        Raises Refused (EXHAUSTED)."""
+        """Returns a lease and an address in the node's block: never its network, tunnel or broadcast address. Raises
+        Refused (EXHAUSTED)."""
         block = ipaddress.ip_network(node.network.block)
         found = self._address(block, 2, "address", objects.Lease.KIND_TASK_ADDRESS, task_id)
         if found is None:
@@ -134,17 +134,17 @@ class LeasePool:
         return found
 
     def published_port(self, port: PortLease, service_id: str) -> objects.Lease | None:
-        """None where another service holds just this one; see daemon/state/ports.py for what clashes."""
+        """Returns a lease, or None if exactly this port is taken. daemon/state/ports.py checks other clashes."""
         return self._take(port.name, objects.Lease.KIND_PUBLISHED_PORT, service_id)
 
     def floating_address(self, address: str, node_id: str) -> objects.Lease | None:
-        """A lease of an outside address for a node; None where one holds it."""
+        """Returns a lease of an external address for a node, or None if it is taken."""
         return self._take(FLOATING_PREFIX + address, objects.Lease.KIND_FLOATING_ADDRESS, node_id)
 
     def devices(
         self, node: objects.Node, devices: Iterable[objects.AllottedDevice], task_id: str
     ) -> list[objects.Lease]:
-        """Of the units that a task is to have for itself. Raises Refused where another has one of them still."""
+        """Returns leases for the device units that a task uses exclusively. Raises Refused if one is still taken."""
         units = dict.fromkeys(unit for each in devices if not each.shared for unit in each.units)
         names = {unit: f"device/{node.meta.id}/{unit}" for unit in units}
         for unit, name in names.items():
@@ -173,7 +173,7 @@ class LeasePool:
     def _after_last(
         self, kind: objects.Lease.Kind.ValueType, holder_id: str, base: int, size: int, count: int
     ) -> Iterator[int]:
-        """Indexes of blocks: first those after the highest that is taken, then the others."""
+        """Yields block indexes: first those after the highest that is taken, then the others."""
         names = self._leases.ids_by("kind", kind)
         names += [name for name in self._given if name.startswith("block/")]
         highest = max((socket.inet_aton(name.split("/")[1]) for name in names), default=b"")
@@ -189,7 +189,7 @@ class LeasePool:
         kind: objects.Lease.Kind.ValueType,
         holder_id: str,
     ) -> tuple[objects.Lease, str] | None:
-        """A free address of `pool` from its `first`-th on, without the last (IPv4's broadcast)."""
+        """Leases a free address of `pool` from index `first` on, excluding the last (IPv4's broadcast)."""
         count = pool.num_addresses - first - 1
         base = int(pool.network_address) + first
         start = int.from_bytes(hashlib.sha256(holder_id.encode()).digest()[:8]) % count if count > 0 else 0
@@ -216,39 +216,39 @@ def _lease(name: str, kind: objects.Lease.Kind.ValueType, holder_id: str) -> obj
 
 
 def lease_id(name: str) -> str:
-    """A lease's id is its name: the same value can never be leased under two ids."""
+    """Returns a lease's id, which is its name, so that one value can never be leased under two ids."""
     return name
 
 
 @dataclass(frozen=True)
 class PortLease:
-    """A published port; `service_id` where it is of host mode, which each service has for itself."""
+    """Identifies a published port. `service_id` is set in host mode, where each service has its own lease."""
 
     port: HostPort
     service_id: str = ""
 
     @property
     def name(self) -> str:
-        """ "port/tcp/8080", "port/tcp/8080/at/192.0.2.1", "port/tcp/8080/host/SERVICE" """
+        """Returns "port/tcp/8080", "port/tcp/8080/at/192.0.2.1" or "port/tcp/8080/host/SERVICE"."""
         protocol, number, address = self.port
         name = f"port/{protocol}/{number}" + (f"/at/{address}" if address else "")
         return name + (f"/host/{self.service_id}" if self.service_id else "")
 
 
 def port_of_lease(name: str) -> PortLease:
-    """The reverse of `PortLease.name`."""
+    """Parses a `PortLease.name`."""
     _, protocol, number, *rest = name.split("/")
     said = dict(zip(rest[::2], rest[1::2], strict=True))
     return PortLease((protocol, int(number), said.get("at", "")), said.get("host", ""))
 
 
 def task_addresses(node: objects.Node) -> int:
-    """How many tasks the node's block has addresses for."""
+    """Returns how many tasks the node's block has addresses for."""
     if not node.network.block:
         return 0
     return max(0, ipaddress.ip_network(node.network.block).num_addresses - RESERVED_ADDRESSES)
 
 
 def leases_held_by(store: Store, holder_id: str) -> list[objects.Lease]:
-    """All leases to delete with their holder."""
+    """Returns a holder's leases, which must be deleted with it."""
     return store.table(objects.Lease).by("holder", holder_id)

@@ -1,4 +1,4 @@
-"""A feature waits until no host runs a build without it. Pure."""
+"""Refuses a feature until every host runs a build that has it. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raft.store import Store
 
 
 def require_level(store: Store, needed: int, what: str) -> None:
-    """`what`: a plural. Raises Refused."""
+    """Raises Refused if the cluster's feature level is below `needed`. `what` names the feature, in the plural."""
     if (level := level_of(store)) < needed:
         raise Refused(
             f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "

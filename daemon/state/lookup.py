@@ -1,4 +1,4 @@
-"""What people's words name: nodes, apps, services and tasks by name, id or the beginning of an id. Pure."""
+"""Finds the nodes, apps, services, tasks and other objects that users give by name, id or id prefix. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from spec.volumes.storage import full_name
 
 
 def find_node(store: Store, text: str) -> objects.Node:
-    """A node by name, id or unique beginning of its id; Refused where none or several match."""
+    """Finds a node by name, id or unique id prefix. Raises Refused if none or several match."""
     nodes = store.table(objects.Node)
     if (named := nodes.get(text) or nodes.unique("name", text)) is not None:
         return named
@@ -40,7 +40,7 @@ def _app_of(service: objects.Service) -> tuple[str]:
 
 
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
-    """Services by NAME, APP/NAME, `container_name` or id; all of `app` (or of the cluster) where `target` is empty."""
+    """Finds services by NAME, APP/NAME, `container_name` or id. An empty `target` gives all of `app`, or all."""
     wanted_app, slash, name = target.rpartition("/")
     table, only = nameable(store).table(objects.Service), app or wanted_app
     services = table.grouped(_app_of, only) if only else list(table)
@@ -66,7 +66,7 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
 
 
 def find_service(store: Store, target: str) -> objects.Service:
-    """The one service that `target` names."""
+    """Finds the one service that `target` names. Raises Refused."""
     if not target:
         raise Refused("the name of the service is empty; `fairway service ls` lists the services", Kind.NOT_FOUND)
     found = find_services(store, target)
@@ -78,7 +78,7 @@ def find_service(store: Store, target: str) -> objects.Service:
 
 
 def find_app(store: Store, name: str) -> objects.App:
-    """An app by name or id."""
+    """Finds an app by name or id. Raises Refused."""
     apps = nameable(store).table(objects.App)
     if found := [app for app in apps if name in (app.meta.name, app.meta.id)]:
         _require_one_tenant(name, found)
@@ -88,7 +88,7 @@ def find_app(store: Store, name: str) -> objects.App:
 
 
 def find_tasks(store: Store, target: str) -> list[objects.Task]:
-    """Tasks by id, unique beginning of an id, SERVICE.SLOT or APP/SERVICE.SLOT; else those of a service."""
+    """Finds tasks by id, unique id prefix, SERVICE.SLOT or APP/SERVICE.SLOT, or else those of a service."""
     wanted_app, slash, name = target.rpartition("/")
     table = nameable(store).table(objects.Task)
     if (exact := table.get(target)) is not None:
@@ -125,7 +125,7 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
 
 
 def running_task(store: Store, target: str) -> objects.Task:
-    """The task that a process can be started in: the named one, or the first running of a service."""
+    """Returns a task to start a process in: the named one, or a service's first running one."""
     tasks = find_tasks(store, target)
     for task in tasks:
         if task.status.state == objects.TASK_STATE_RUNNING and task.node_id:
@@ -140,20 +140,20 @@ def _require_one_tenant(name: str, found: Iterable[objects.App | objects.Service
 
 
 def did_you_mean(text: str, names: Iterable[str]) -> str:
-    """What may have been meant, to follow the name; empty where nothing is near."""
+    """Returns a " (did you mean ...?)" suffix for a message; empty if no name is close."""
     near = difflib.get_close_matches(text, sorted(set(names)), n=2, cutoff=0.6)
     return f" (did you mean {' or '.join(near)}?)" if near else ""
 
 
 def _names(known: Iterable[tuple[str, str]]) -> Iterable[str]:
-    """Of (app, name), both ways in which they are written."""
+    """Yields NAME and APP/NAME for each (app, name)."""
     for app, name in known:
         yield name
         yield f"{app}/{name}"
 
 
 def find_policy(store: Store, text: str) -> objects.Policy:
-    """By name, TENANT/NAME or id. Raises Refused."""
+    """Finds a policy by name, TENANT/NAME or id. Raises Refused."""
     tenant, slash, name = text.rpartition("/")
     found = [
         policy
@@ -174,7 +174,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
-    """By id, APP/NAME, or as files call it; unless `exact`, also by a NAME that only one app has. Raises Refused."""
+    """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
     volumes = [(full_name(each), each) for each in nameable(store).table(objects.Volume)]
     for means in (
         lambda name, each: text in (name, each.meta.id),

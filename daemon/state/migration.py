@@ -1,8 +1,8 @@
-"""A task that takes over from another one of its slot for a better balance: begun, and given up where it fails. Pure.
+"""Starts the move of a task to another host for rebalancing, and abandons it if it fails. Pure.
 
-It is placed on the one host that it is for, and is a replacement like any other then: the older task is stopped when it
-is ready. While the older one serves, a move fails without harm; its service is then left alone for a while
-(daemon/leader/orchestration/balancing/rebalance.py), so that the same move is not tried again and again.
+The new task is placed only on the target host, and is then an ordinary replacement: the older task is stopped when
+it is ready. While the older one serves, a move fails without harm; its service is then left alone for a while
+(daemon/leader/orchestration/balancing/rebalance.py), so that the same move is not retried endlessly.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ GIVEN_UP_MAX = 100
 
 
 def wanted_at_all(cluster: objects.Cluster) -> bool:
-    """A move was asked for, or may be begun by itself."""
+    """Returns whether rebalancing was requested or may start automatically."""
     return cluster.rebalancing.asked or cluster.rebalancing.after_return or cluster.rebalance.automatic
 
 
 def begin_move(draft: Draft, service: objects.Service, slot: int, target: objects.Node, why: str) -> objects.Task:
-    """The task that is to take over, on that host or not at all."""
+    """Creates the replacement task, which may be placed only on `target`."""
     task = create_task(draft, service, slot)
     task.move.node_id, task.move.why = target.meta.id, why
     return task
 
 
 def moves(task: objects.Task) -> bool:
-    """It is on its way to take over, or has done so."""
+    """Returns whether the task was created by a move, finished or not."""
     return task.HasField("move")
 
 
 def gave_up(draft: Draft, newest: objects.Task, older: Sequence[objects.Task]) -> bool:
-    """Stops a task that moves and cannot take over, while an older one serves; whether it did."""
+    """Stops a moving task that cannot take over while an older one serves, and returns whether it did."""
     if not moves(newest) or serving(newest) or not any(serving(task) for task in older):
         return False
     late_unix_ms = newest.meta.created_unix_ms + READY_MS_MAX

@@ -1,4 +1,4 @@
-"""The ports and floating addresses that a tenant may use. Pure."""
+"""Decides which ports and floating addresses a tenant may use. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class PortGrants:
         self._of_routes = INGRESS_PORTS if own is not None or any(other.domains for other in others) else ()
 
     def problem(self, protocol: str, number: int) -> str:
-        """Why the tenant may not publish the port; empty where it may."""
+        """Returns why the tenant may not publish the port; empty if it may."""
         if (protocol, number) in self._of_routes:
             return "it is reserved for routes; give the service a route instead (x-fairway.http)"
         if (protocol, number) in self._of_cluster:
@@ -49,7 +49,7 @@ class PortGrants:
         return ""
 
     def choices(self, port: objects.PortSpec) -> list[range]:
-        """For a port of which any of a range will do. Where the file names no range, that is all the tenant has."""
+        """Returns the ranges to choose a published port from: the file's, or else all that the tenant is granted."""
         if self._granted and (port.published, port.published_last) == ANY_PORT:
             return self._granted
         return [range(port.published, min(port.published_last, 65_535) + 1)]
@@ -70,7 +70,7 @@ def _cluster_ports(store: Store) -> set[tuple[str, int]]:
 
 
 def check_address_grants(store: Store, tenant: str, specs: Mapping[str, objects.ServiceSpec]) -> None:
-    """Of the floating addresses of services, by name. Raises Refused."""
+    """Raises Refused if the tenant may not use a floating address in `specs`, which are keyed by service name."""
     wanted = [(name, ipaddress.ip_address(text)) for name in sorted(specs) for text in specs[name].floating_addresses]
     if not wanted:
         return

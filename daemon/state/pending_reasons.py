@@ -1,4 +1,5 @@
-"""Why hosts refuse a task: in words for people, and as data for planners. Pure, without the scheduler's arrays."""
+"""Describes why hosts refuse a task, as messages for people and as data for planners. Pure; uses no scheduler
+arrays."""
 
 from __future__ import annotations
 
@@ -24,16 +25,16 @@ _OLD_PHRASES = {
 
 
 def hindered_by(task: objects.Task, hindrance: objects.Hindrance.ValueType) -> bool:
-    """Whether this is among the reasons why a pending task has no host."""
+    """Returns whether this is among the reasons why a pending task has no host."""
     status = task.status
     return hindrance in status.hindrances or (not status.hindrances and _OLD_PHRASES[hindrance] in status.message)
 
 
 @dataclass(frozen=True)
 class Refusal:
-    """`kind` groups hosts that are refused for the same reason; `verb_one` and `verb_many` continue "host-1" and
-    "7 hosts"; `remedy` is what would remove the reason, with {host} for the host's name; `amount` is what a host could
-    offer, where more would help; `hindrance` is for planners that act on the reason."""
+    """Describes why a host refuses a task. `kind` groups hosts with the same reason; `verb_one` and `verb_many`
+    follow "host-1" and "7 hosts"; `remedy` would remove the reason, with {host} for the host's name; `amount` is
+    what a host could offer, if more would help; `hindrance` is for planners that act on the reason."""
 
     kind: str
     verb_one: str
@@ -47,10 +48,10 @@ class Refusal:
 
 
 def is_words(words: str, remedy: str) -> Refusal:
-    """ "is down", "are down" """
+    """Builds a refusal of the form "is down" / "are down"."""
     return Refusal(words, f"is {words}", f"are {words}", remedy)
 
 
 def pool_refusal(words: str) -> Refusal:
-    """`words`: of `host_refusal` in daemon/state/tenants.py."""
+    """Builds a refusal from a message of `host_refusal` in daemon/state/tenants.py."""
     return is_words(words, "an admin changes the labels of {host}, or the hosts of the tenant")

@@ -1,6 +1,6 @@
-"""What a task asks of its host beyond what every container has, and whether operators allow it. Pure.
+"""Determines what host access a task needs beyond an ordinary container's, and whether operators allow it. Pure.
 
-The leader asks before a deploy and before it places a task, the host before it starts one. What the host's own
+The leader checks before a deploy and before it places a task, the host before it starts one. What the host's own
 fairwayd.toml allows adds to what `fairway allow` has stored in the cluster, but not for isolated tenants and limited
 callers: they get only what was allowed for their tenant by name.
 """
@@ -37,7 +37,7 @@ ANY_SCOPE, TENANT_SCOPE = objects.PERMISSION_SCOPE_ALL, objects.PERMISSION_SCOPE
 DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
-LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed unless an operator says that only some are
+LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed by default, until an operator restricts them
 # As `fairway allow` calls them.
 WORDS: dict[Permission.Kind.ValueType, str] = {
     MOUNT: "mount",
@@ -56,7 +56,7 @@ WORDS: dict[Permission.Kind.ValueType, str] = {
 
 @dataclass(frozen=True)
 class Asker:
-    """The service whose tasks ask."""
+    """Identifies the service whose tasks need a permission."""
 
     tenant: str
     app: str
@@ -70,7 +70,8 @@ class Asker:
 
     @classmethod
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Asker:
-        """As a deploy judges it, whoever deploys. daemon/access/privileged_services.py asks more of limited callers."""
+        """Returns the asker for any caller's deploy. daemon/access/privileged_services.py is stricter with
+        non-admins."""
         strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
         return cls(
             tenant, app, service, TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE, tenant in strictness
@@ -82,13 +83,13 @@ class Asker:
 
 
 def permitted_as(name: str, spec: objects.ServiceSpec) -> str:
-    """The job of `fairway run` may do what its service may."""
+    """Returns the service name that permissions are checked under: a `fairway run` job uses its service's."""
     return name.rpartition(ONCE_SUFFIX)[0] if spec.job.once else name
 
 
 @dataclass(frozen=True)
 class Ask:
-    """One thing that needs a permission."""
+    """Describes one kind of host access that needs a permission."""
 
     kind: Permission.Kind.ValueType
     value: str = ""
@@ -98,7 +99,7 @@ class Ask:
 
     @property
     def words(self) -> str:
-        """ "mount /srv/media of its host", to follow "it wants to" """
+        """Returns a phrase to follow "it wants to", such as "mount /srv/media of its host"."""
         return {
             MOUNT: f"mount {self.value} of its host" + ("" if self.writable else " read-only"),
             DEVICE: f"use the device {self.value}",
@@ -114,7 +115,7 @@ class Ask:
         }[self.kind] + (f", {self.why}" if self.why else "")
 
     def command(self, asker: Asker, node: str = "") -> str:
-        """What allows it, ready to be pasted into a shell."""
+        """Returns the command that allows this access, ready to paste into a shell."""
         if self.ceiling:
             return f"fairway tenant update {asker.tenant} {self.ceiling}"
         target = f"{asker.app}/{asker.service}"
@@ -133,12 +134,12 @@ class Ask:
 
 
 def covers(one: Ask, other: Ask) -> bool:
-    """Whether what allows one mount allows another one too."""
+    """Returns whether a permission for the mount `one` also allows the mount `other`."""
     return one.kind == other.kind == MOUNT and is_below(other.value, one.value) and one.writable >= other.writable
 
 
 def asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
-    """In the order in which people are told of them; each once."""
+    """Returns the host access that a container needs, without duplicates, in the order shown to users."""
     return tuple(dict.fromkeys(_asks(spec)))
 
 
@@ -171,29 +172,29 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[Ask]:
 
 
 def _capabilities(spec: objects.ContainerSpec) -> Iterator[str]:
-    """Beyond those of every container, "NET_ADMIN"."""
+    """Yields the added capabilities that are not defaults, such as "NET_ADMIN"."""
     for text in spec.cap_add:
         try:
             name = normalise(text)
-        except InvalidRequest:  # which is said elsewhere
+        except InvalidRequest:  # reported elsewhere
             continue
         if name not in DEFAULT:
             yield name.removeprefix("CAP_")
 
 
 def permissions_of(store: Store) -> tuple[Permission, ...]:
-    """Of the cluster."""
+    """Returns the permissions stored in the cluster."""
     return tuple(permission for cluster in store.table(objects.Cluster) for permission in cluster.permissions)
 
 
 def is_strict(store: Store) -> bool:
-    """Whether the cluster was created by `fairway init --strict`."""
+    """Returns whether the cluster was created by `fairway init --strict`."""
     return any(cluster.strict for cluster in store.table(objects.Cluster))
 
 
 def confines(cluster: objects.Cluster) -> bool:
-    """Whether tasks that name no AppArmor profile have Fairway's. In clusters that began without it, tasks may rely on
-    having none, until an operator limits who may."""
+    """Returns whether tasks that name no AppArmor profile get Fairway's. In clusters that began without it, tasks
+    may rely on having none, until an operator limits who may."""
     return cluster.confined or any(each.kind == UNCONFINED and each.limit for each in cluster.permissions)
 
 
@@ -204,21 +205,21 @@ def refused(
     own: objects.HostPermissions | None,
     permissions: Iterable[Permission],
 ) -> list[Ask]:
-    """What of `asked` a host does not allow. `own`: by its configuration; None: the host does not tell, and judges
-    itself what it could allow."""
+    """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
+    host has not reported that, and is left to check for itself whatever it could allow."""
     here = [each for each in permissions if applies(each, asker, node_id)]
     own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
     return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
 
 
 def refused_on(node: objects.Node, asked: Iterable[Ask], asker: Asker, permissions: Iterable[Permission]) -> list[Ask]:
-    """As `refused`, by what the host has reported."""
+    """Calls `refused` with the permissions that the host has reported."""
     own = node.description.permissions if node.description.HasField("permissions") else None
     return refused(asked, asker, node.meta.id, own, permissions)
 
 
 def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
-    """Whether it is about tasks of that service on that host."""
+    """Returns whether the permission applies to tasks of that service on that host."""
     return (
         permission.node_id in ("", node_id)
         and (permission.tenant == asker.tenant if permission.tenant else asker.scope == ANY_SCOPE)
@@ -231,8 +232,8 @@ def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
 def scope_on(
     node_id: str, task: objects.Task, strictness: Strictness, permissions: Sequence[Permission]
 ) -> objects.PermissionScope.ValueType:
-    """Of a task that gets this host. If limited callers can reach it, the host must follow its links only to paths
-    that they may have."""
+    """Returns the permission scope of a task that is placed on this host. If limited callers can reach the task, the
+    host must follow its symlinks only to paths that they may use."""
     tenant = task.meta.tenant
     if tenant not in strictness and not any(each.delegated for each in permissions):
         return ANY_SCOPE
@@ -243,7 +244,7 @@ def scope_on(
 
 
 def reachable_asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
-    """With Docker's socket, which a task gets where it is allowed and does without elsewhere."""
+    """Returns `asks` plus mounts of Docker's socket, which a task gets if allowed and otherwise runs without."""
     binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
     sockets = (
         Ask(MOUNT, clean_path(each.source), not each.read_only) for each in binds if is_docker_socket(each.source)
@@ -276,13 +277,13 @@ def _covers(permission: Permission, ask: Ask) -> bool:
 
 
 def clean_path(path: str) -> str:
-    """Without . and .. parts, and with one slash at the beginning; of a remote mount as it is."""
+    """Normalises a path to one leading slash and no . or .. parts. A remote URL only loses trailing slashes."""
     if "://" in path and not path.startswith("/"):
         return path.rstrip("/")
     return posixpath.normpath("/" + path.lstrip("/"))
 
 
 def is_below(path: str, prefix: str) -> bool:
-    """By their names alone; the host looks where links lead."""
+    """Returns whether `path` is at or below `prefix`, by name alone; the host resolves symlinks."""
     prefix = clean_path(prefix)
     return path == prefix or path.startswith(prefix.rstrip("/") + "/")

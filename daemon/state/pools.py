@@ -1,4 +1,4 @@
-"""Which pool of a host takes a volume or a copy, by what the others have reserved. Pure."""
+"""Chooses the storage pool of a host for a volume or a copy, given what others have reserved. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Pools:
     def __init__(
         self, volumes: Iterable[Volume], granted: Mapping[str, Collection[str]] | None = None, rehearsal: bool = False
     ) -> None:
-        """`granted`: by isolated tenant, the pools that it may use besides the default one."""
+        """Counts the reservations. `granted` maps each isolated tenant to its pools besides the default one."""
         self._granted = granted or {}
         self._rehearsal = rehearsal
         self._bytes: Counter[Place] = Counter()
@@ -44,7 +44,7 @@ class Pools:
         return max(min(pool.size_bytes - self._bytes[node_id, pool.name], pool.free_bytes), 0)
 
     def refusal(self, node: Node, volumes: Iterable[Volume]) -> Refusal | None:
-        """Why the host cannot take all of them."""
+        """Returns why the host cannot take all these volumes; None if it can."""
         taken: list[tuple[str, Volume]] = []
         try:
             for volume in volumes:
@@ -59,7 +59,7 @@ class Pools:
                 self.take(node.meta.id, pool, volume, -1)
 
     def reserve(self, node: Node, volume: Volume) -> str:
-        """The pool, on a host without a refusal."""
+        """Reserves space for the volume and returns the pool's name. The host must have no refusal."""
         pool = self.choose(node, volume)
         assert isinstance(pool, str)
         if copy_on(volume, node.meta.id) is None:
@@ -67,7 +67,7 @@ class Pools:
         return pool
 
     def choose(self, node: Node, volume: Volume) -> str | Refusal:
-        """Empty for a driver without pools."""
+        """Returns the pool for the volume (empty for a driver without pools), or why the host has none."""
         asked, has, node_id = volume.storage, node.description.storage, node.meta.id
         copy = copy_on(volume, node_id)
         if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._left:

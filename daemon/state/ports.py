@@ -1,7 +1,7 @@
-"""Published ports of the services of one deploy: each belongs to one service of the cluster. Pure.
+"""Leases the published ports of one deploy's services; each port belongs to one service of the cluster. Pure.
 
-A port that is published at one address of hosts, or of host mode, has a lease of its own name; which of them clash
-with others is decided here, before the transaction.
+A port that is published at one host address, or in host mode, has a lease with its own name, so clashes between such
+ports are detected here, before the transaction.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from raft.view import nameable, whole
 
 
 class Changes(Protocol):
-    """What takes changes of stored objects: a transaction in the making, or a pass of the orchestrator."""
+    """Accepts changes to stored objects, as a `Draft` or a transaction builder does."""
 
     def create(self, stored: Message) -> object: ...
     def update(self, stored: Message) -> object: ...
@@ -48,7 +48,7 @@ class PortLeases:
         self._services: list[objects.Service] = []
 
     def want(self, service: objects.Service) -> None:
-        """The service as it will be."""
+        """Registers the ports of a service, given as it will be after the deploy."""
         self._services.append(service)
         for port in service.spec.ports:
             if port.published:
@@ -57,9 +57,11 @@ class PortLeases:
                 self._wanted[lease.name] = (service, lease)
 
     def settle(self, changes: Changes, leaving: Set[str]) -> None:
-        """Adds the changes of leases. `leaving`: ids of services that are removed by this deploy.
+        """Adds the lease changes. `leaving` has the ids of services that this deploy removes.
 
-        Raises Refused: CONFLICT, naming the service that holds a port; EXHAUSTED, where the tenant's quota is."""
+        Raises Refused: CONFLICT, naming the service that holds a port, or EXHAUSTED if the tenant's quota is used
+        up.
+        """
         deployed = {service.meta.id for service in self._services}
         table = self._store.table(objects.Lease)
         held = self._held_by_others(deployed, leaving) if self._wanted else {}
@@ -91,7 +93,7 @@ class PortLeases:
             check_ports(self._store, tenant, len(published), len((published | self._wanted.keys()) - released))
 
     def _check_grants(self, deployed: Set[str]) -> None:
-        """An app keeps the ports that it has: a later grant to others must not block its next deploy."""
+        """Checks only new ports against the grants: a later grant to others must not block an app's next deploy."""
         if not self._wanted:
             return
         grants = PortGrants(self._store, self._services[0].meta.tenant)
@@ -105,7 +107,7 @@ class PortLeases:
     def _held_by_others(
         self, deployed: Set[str], leaving: Set[str]
     ) -> dict[tuple[str, int], list[tuple[str, PortLease]]]:
-        """(holder, lease) of services that go on as they are, by protocol and number."""
+        """Returns (holder, lease) for the services that this deploy leaves alone, by protocol and number."""
         wanted = {lease.port[:2] for _, lease in self._wanted.values()}
         held: dict[tuple[str, int], list[tuple[str, PortLease]]] = {}
         for lease in self._store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
@@ -132,7 +134,7 @@ class PortLeases:
 
 
 def settle_vip(store: Store, leases: LeasePool, changes: Changes, service: objects.Service) -> None:
-    """Gives the service, as it will be, a virtual address where it is to have one, and takes it where not."""
+    """Allocates or releases the service's virtual address, as its new spec requires."""
     wanted = bool(service.spec.networks) and service.spec.endpoint_mode == objects.ENDPOINT_MODE_VIP
     if wanted and not service.vip:
         lease, service.vip = leases.vip(service.meta.id)

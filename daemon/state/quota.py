@@ -1,9 +1,9 @@
-"""Tenants' quotas: what is in use, and whether a task, a port or a volume more is allowed. Pure.
+"""Counts what tenants use, and decides whether their quotas allow another task, port or volume. Pure.
 
-A task counts from when it has a host until it has ended, whatever the host thinks of it. Tasks of one slot that take
-over from each other are one, as large as the larger of them: an update or a drain needs no room in the quota. The two
-sides of a blue/green change are two, for they may stay beside each other for long. A quota that is lowered below what
-is in use stops nothing, and nothing more is placed.
+A task counts from when it has a host until it has ended, whatever the host reports. Tasks of one slot that replace
+each other count once, as the larger of them, so an update or a drain needs no spare quota. The two sides of a
+blue/green change count twice, since they may coexist for long. Lowering a quota below what is in use stops nothing,
+but nothing more is placed.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Key = tuple[str, int, int, int]  # service, slot, run, and of a blue/green chang
 
 
 class Use(NamedTuple):
-    """Of a tenant, or of a slot; by the names of the fields of Quota."""
+    """Holds the usage of a tenant or a slot, under the field names of Quota."""
 
     tasks: int = 0
     cpu_reserved_millis: int = 0
@@ -61,7 +61,7 @@ class Use(NamedTuple):
         return Use._make(map(operator.add, self, other))
 
     def beyond(self, other: Use) -> Use:
-        """What this is more than `other`."""
+        """Returns this usage minus `other`."""
         return Use._make(map(operator.sub, self, other))
 
     def or_more(self, other: Use) -> Use:
@@ -72,12 +72,12 @@ NOTHING = Use()
 
 
 class Quotas:
-    """What tenants that have a quota use, as one plan goes on. Costs next to nothing where there is none."""
+    """Tracks the usage of tenants with a quota during one plan. Costs almost nothing if none has one."""
 
     def __init__(
         self, tenants: Iterable[objects.Tenant], tasks: Iterable[objects.Task], besides: Mapping[str, Use] | None = None
     ) -> None:
-        """`besides`: by tenant, what is used by services of which `tasks` has none, and of which none is placed."""
+        """Counts the tasks. `besides` has, by tenant, the usage of services that are not in `tasks` or this plan."""
         self._quotas = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.HasField("quota")}
         self._used = {name: (besides or {}).get(name, NOTHING) for name in self._quotas}
         self._slots: dict[Key, Use] = {}
@@ -90,11 +90,11 @@ class Quotas:
 
     @property
     def taken_count(self) -> int:
-        """How many tasks were counted as placed: what `undo` can go back to."""
+        """Returns how many tasks were counted as placed, as a checkpoint for `undo`."""
         return len(self._log)
 
     def refusal(self, task: objects.Task) -> str:
-        """Why the task must not be placed, and what would help, in words; empty where it may."""
+        """Returns why the quota forbids placing the task, and what would help; empty if it may be placed."""
         quota = self._quotas.get(task.meta.tenant)
         if quota is None:
             return ""
@@ -103,7 +103,7 @@ class Quotas:
         return "; ".join(_task_problems(task.meta.tenant, quota, self._used[task.meta.tenant], more))
 
     def take(self, task: objects.Task) -> None:
-        """Counts it as placed."""
+        """Counts the task as placed."""
         tenant = task.meta.tenant
         used = self._used.get(tenant)
         if used is None:
@@ -116,20 +116,20 @@ class Quotas:
         self._used[tenant] = used.plus(larger.beyond(slot))
 
     def undo(self, taken_count: int) -> None:
-        """As it was when so many were taken."""
+        """Rolls back to an earlier `taken_count`."""
         while len(self._log) > taken_count:
             tenant, key, slot, used = self._log.pop()
             self._slots[key], self._used[tenant] = slot, used
 
 
 def use_of(task: objects.Task) -> Use:
-    """Of one task."""
+    """Returns the usage of one task."""
     asked = use_by(spec_of(task).resources)
     return asked._replace(devices=len(task.devices)) if task.devices else asked
 
 
 def use_by(resources: objects.Resources) -> Use:
-    """Of one task that is yet to be placed. A request for all of a host's devices counts as one."""
+    """Returns the usage of a task that is not placed yet. A request for all of a host's devices counts as one."""
     return Use(
         1,
         resources.cpu_reserved_millis,
@@ -141,7 +141,7 @@ def use_by(resources: objects.Resources) -> Use:
 
 
 def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
-    """Of all tasks of one tenant, those of a slot counted as one."""
+    """Returns the total usage of one tenant's tasks, counting each slot once."""
     slots: dict[Key, Use] = {}
     for task in tasks:
         if assigned(task) and not ended(task):
@@ -150,13 +150,13 @@ def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
 
 
 def quota_of(store: Store, tenant: str) -> objects.Quota:
-    """Of a tenant; an empty one where it has none."""
+    """Returns a tenant's quota, or an empty one if it has none."""
     stored = store.table(objects.Tenant).unique("name", tenant)
     return stored.quota if stored is not None else objects.Quota()
 
 
 def ports_of_tenant(store: Store, tenant: str) -> set[str]:
-    """Names of the leases of ports that its services publish."""
+    """Returns the lease names of the ports that the tenant's services publish."""
     found = set()
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
         holder = store.get(objects.Service, lease.holder_id)
@@ -177,7 +177,7 @@ def check_ports(store: Store, tenant: str, before: int, after: int) -> None:
 
 
 def check_volumes(store: Store, tenant: str, more: int) -> None:
-    """Raises Refused (EXHAUSTED) where a tenant must not have so many volumes more."""
+    """Raises Refused (EXHAUSTED) if `more` further volumes would exceed the tenant's quota."""
     quota = quota_of(store, tenant)
     if more and quota.HasField("volumes"):
         used = sum(volume.meta.tenant == tenant for volume in store.table(objects.Volume))
@@ -186,7 +186,7 @@ def check_volumes(store: Store, tenant: str, more: int) -> None:
 
 
 def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
-    """Why a slot must not get a volume of its own, as the plan stands so far; empty where it may."""
+    """Returns why the quota forbids another per-slot volume, given the draft; empty if it allows one."""
     tenant = template.meta.tenant
     quota = quota_of(draft.store, tenant)
     if not quota.HasField("volumes") and not quota.HasField("disk_bytes"):
@@ -203,8 +203,8 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
 
 
 def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.Service]) -> int:
-    """A volume of which each slot gets its own takes no room itself, but would if its service were no longer
-    stateful. So it counts for as much as the volumes of its slots do not."""
+    """Returns the bytes that volumes count against the quota. The template of per-slot volumes takes no space, but
+    would if its service stopped being stateful, so it counts for whatever its slots' volumes do not cover."""
     templates = {
         (service.meta.tenant, service.app, name)
         for service in services
@@ -223,7 +223,7 @@ def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.S
 
 
 def _bytes_of(volume: objects.Volume) -> int:
-    """Other drivers keep snapshots within the volume."""
+    """Returns a volume's size with its copies and CSI snapshots. Other drivers keep snapshots within the volume."""
     snapshots = len(volume.snapshots) if volume.storage.driver == CSI else 0
     return volume.storage.size_bytes * (1 + volume.storage.copies + snapshots)
 
@@ -236,7 +236,7 @@ def format_volumes(tenant: str, allowed: int, used: int, more: int) -> str:
 
 
 def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) -> str:
-    """Why the use of a field of the quota must not grow from `used` to `after`; empty where it may."""
+    """Returns why the usage of a quota field may not grow from `used` to `after`; empty if it may."""
     if after <= used or not quota.HasField(name) or after <= getattr(quota, name):
         return ""
     field = _FIELDS[name]
@@ -250,7 +250,7 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
 
 
 def format_amount(name: str, amount: int) -> str:
-    """Of a field of Quota: "3 tasks"."""
+    """Formats an amount of a Quota field, such as "3 tasks"."""
     if name.endswith(("_bytes", "_millis")):
         return f"{amount_text(name, amount)} {_NOUNS[name]}"
     return plural(amount, _NOUNS[name])
@@ -261,7 +261,7 @@ def amount_text(name: str, amount: int) -> str:
 
 
 def _task_problems(tenant: str, quota: objects.Quota, used: Use, more: Use) -> Iterable[str]:
-    """`more`: what would be used besides."""
+    """Yields a message for each quota field that adding `more` to `used` would exceed."""
     amounts = zip(Use._fields, used, more, strict=True)
     return filter(None, (excess(tenant, quota, name, now, now + added) for name, now, added in amounts))
 

@@ -1,4 +1,4 @@
-"""Whether the cluster is a rehearsal: one that was restored for practice, and changes nothing outside itself. Pure."""
+"""Checks whether the cluster is a rehearsal: one restored for practice, which changes nothing outside itself. Pure."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ def is_rehearsal(store: Store) -> bool:
 
 
 def refuse_in_rehearsal(store: Store, what: str) -> None:
-    """`what`: a plural. Raises Refused (NOT_POSSIBLE)."""
+    """Raises Refused (NOT_POSSIBLE) in a rehearsal. `what` names the refused actions, in the plural."""
     if is_rehearsal(store):
         raise Refused(f"{what} are {HELD_BACK}; `{END_COMMAND}` makes it the real one", Kind.NOT_POSSIBLE)
 
 
 def is_real(store: Store) -> bool:
-    """False also on a voter that has not received the state yet."""
+    """Returns whether the cluster is known not to be a rehearsal; False on a voter that has no state yet."""
     return any(not cluster.rehearsal for cluster in whole(store).table(objects.Cluster))

@@ -1,4 +1,4 @@
-"""Which CA signs for routes with `tls: cluster`, and for which names. Pure."""
+"""Determines which CA signs for routes with `tls: cluster`, and for which names. Pure."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from spec.http.matching import is_within
 
 
 def route_authority(store: Store) -> RouteAuthority:
-    """Empty in a cluster whose routes have never had a CA of their own."""
+    """Returns the CA for routes; an empty one if they have never had their own."""
     return next(iter(store.table(RouteAuthority)), RouteAuthority())
 
 
 def route_ca_id(store: Store) -> str:
-    """Changes when another CA signs. Empty while that of the hosts does."""
+    """Returns an id that changes when another CA signs; empty while the hosts' CA does."""
     pem = route_authority(store).certificate_pem
     return pem and hashlib.sha256(pem.encode()).hexdigest()[:16]
 
@@ -26,7 +26,8 @@ def permits(domains: Sequence[str], host: str) -> bool:
 
 
 def route_ca_problem(store: Store, host: str) -> str:
-    """A prepared CA counts too: the route would lose its certificate at the switch."""
+    """Returns why the CA may not sign for the host, or "". A prepared next CA counts too, as the route would lose
+    its certificate at the switch."""
     authority = route_authority(store)
     if permits(authority.domains, host) and permits(authority.next_domains, host):
         return ""

@@ -1,4 +1,4 @@
-"""Routes beside the rest of the cluster: who owns a host name, and who has ports 80 and 443. Pure."""
+"""Checks routes against the rest of the cluster: who owns a host name, and who has ports 80 and 443. Pure."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def serves_ingress(node: objects.Node) -> bool:
 
 
 def routed_services(store: Store) -> list[objects.Service]:
-    """The services that have routes, and Fairway's own page in the form of one."""
+    """Returns the services that have routes, and Fairway's web page in the form of a service."""
     return store.table(objects.Service).where(has_routes) + _page_services(store)
 
 
@@ -64,7 +64,7 @@ def _page_services(store: Store) -> list[objects.Service]:
 
 
 def check_page_route(store: Store, route: Route) -> None:
-    """The page has its host name to itself: any other content there could act as its users. Raises Refused."""
+    """Raises Refused unless the web page has its host name to itself: other content there could act as its users."""
     host = route.hosts[0]
     for other in whole(store).table(objects.Service).where(has_routes):
         if any(host in each.hosts for each in other.spec.http.routes):
@@ -74,7 +74,7 @@ def check_page_route(store: Store, route: Route) -> None:
 
 
 def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
-    """`specs`: services of the app as they will be, by name. Raises Refused."""
+    """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused."""
     routes = any(spec.http.routes for spec in specs.values())
     publishing = next(_publishing(specs), "")
     if not routes and not publishing:
@@ -126,7 +126,7 @@ def _check_hosts(store: Store) -> None:
     for node in filter(serves_ingress, store.table(objects.Node)):
         for protocol, port in INGRESS_PORTS if node.state != objects.NODE_STATE_DOWN else ():
             found = listener_at(node, (protocol, port, "")) or listener_at(node, (protocol, port, "127.0.0.1"))
-            if found is not None and found.program not in (PROXY_PROGRAM, ""):  # "": it ended when the host looked
+            if found is not None and found.program not in (PROXY_PROGRAM, ""):  # "": it exited during the host's scan
                 raise Refused(
                     f"routes need port {port}, but {program_of(store, node, found)} listens on it on {node.meta.name}; "
                     f"stop it, or leave that host out: `fairway node label {node.meta.name} {INGRESS_LABEL}=false`",

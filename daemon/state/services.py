@@ -1,7 +1,7 @@
-"""What the kind of a service says of its tasks: how many, which slots, which hosts, whose volumes. Pure.
+"""Derives from a service's kind how many tasks it has, in which slots, on which hosts and with which volumes. Pure.
 
-A service that follows hosts (global, global-job) has a slot for each host that it runs on, and the slot's number is the
-host's ordinal: so a slot is always about the same host, and needs no note of which.
+A service that follows hosts (global, global-job) has a slot for each host that it runs on, numbered by the host's
+ordinal. So a slot always means the same host, and need not record which.
 """
 
 from __future__ import annotations
@@ -20,38 +20,38 @@ from spec.service import SERVICE
 _JOBS = (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB)
 _FOLLOWING = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
 
-ONCE_SUFFIX = "-run-"  # between the name of a service and what tells the tasks of `fairway run` apart
+ONCE_SUFFIX = "-run-"  # between a service's name and the unique suffix of a `fairway run` job
 
 
 def is_job(spec: objects.ServiceSpec) -> bool:
-    """Its tasks run to completion."""
+    """Returns whether the service's tasks run to completion."""
     return spec.kind in _JOBS
 
 
 def follows_hosts(spec: objects.ServiceSpec) -> bool:
-    """One task a host, rather than a number of them."""
+    """Returns whether the service is global: it has one task per host, rather than a number of replicas."""
     return spec.kind in _FOLLOWING
 
 
 def has_own_volumes(spec: objects.ServiceSpec) -> bool:
-    """Each slot has named volumes of its own."""
+    """Returns whether each slot has named volumes of its own."""
     return follows_hosts(spec) or spec.HasField("stateful")
 
 
 def is_ordered(spec: objects.ServiceSpec) -> bool:
-    """Its slots start one after the other, and stop in the opposite order."""
+    """Returns whether the slots start one after the other, and stop in the opposite order."""
     return spec.HasField("stateful") and not spec.stateful.unordered
 
 
 def zone_of_slot(spec: objects.ServiceSpec, slot: int) -> str:
-    """Empty: any."""
+    """Returns the zone that a slot is pinned to; empty for any zone."""
     return spec.zones.slots[slot - 1] if 0 < slot <= len(spec.zones.slots) else ""
 
 
 def slots_of(
     service: objects.Service, nodes: Mapping[str, objects.Node], tasks: Sequence[objects.Task] = ()
 ) -> Collection[int]:
-    """The slots that are to have a task, of a service with these tasks."""
+    """Returns the slots that should have a task, given the service's current tasks."""
     if not follows_hosts(service.spec):
         return range(1, service.spec.replicas + 1)
     there = {task.slot for task in tasks if alive(task) and assigned(task)}
@@ -66,15 +66,14 @@ def slots_of(
 
 
 def closed_slots(service: objects.Service, nodes: Mapping[str, objects.Node]) -> dict[int, str]:
-    """Of a service that follows hosts: the slots whose host gets no new task now, each with the host's name."""
+    """Returns the slots of a global service whose host accepts no new task now, each with the host's name."""
     if not follows_hosts(service.spec):
         return {}
     return {node.network.ordinal: node.meta.name for node in nodes.values() if not takes_tasks(node)}
 
 
 def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
-    """How many tasks of a service are to run now, of a service with these tasks: those that have done what they were to
-    do are not."""
+    """Returns how many of a service's tasks should be running now, not counting those that have completed."""
     if service.removing or is_job(service.spec):
         return 0
     there = [task for task in tasks if wanted(task)]
@@ -85,7 +84,7 @@ def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> i
 
 
 def hosts_of_slots(store: Store, slots: Iterable[int], nodes: Mapping[str, objects.Node]) -> dict[str, objects.Node]:
-    """Those of `nodes` that these slots of a service that follows hosts are for."""
+    """Returns those of `nodes` that these slots of a global service belong to."""
     table = store.table(objects.Node)
     ids = (node.meta.id for slot in slots for node in table.grouped(_ordinal, slot))
     return {node_id: nodes[node_id] for node_id in ids if node_id in nodes}
@@ -96,7 +95,7 @@ def _ordinal(node: objects.Node) -> tuple[int]:
 
 
 def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.Node]) -> str:
-    """Why a slot is to have no task any more, in words."""
+    """Returns why a slot should no longer have a task."""
     if not follows_hosts(service.spec):
         return f"scaled down to {service.spec.replicas}"
     for node in nodes.values():
@@ -112,12 +111,12 @@ def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.No
 
 
 def takes_tasks(node: objects.Node) -> bool:
-    """Whether the scheduler gives the host new tasks now."""
+    """Returns whether the scheduler gives the host new tasks now."""
     return _may_have(node, has_one=False) and not barring(node)
 
 
 def _may_have(node: objects.Node, has_one: bool) -> bool:
-    """A host that is cordoned, or not fit for tasks for now, keeps the one that it has and gets none."""
+    """Returns whether the host may have a task. A cordoned or unfit host keeps its task, but gets no new one."""
     if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
         return False
     active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
@@ -126,37 +125,37 @@ def _may_have(node: objects.Node, has_one: bool) -> bool:
 
 # Networks and volumes that a service names: its own app's, and those of other apps that it calls external.
 #
-# An app's part has a name in its tenant too, by which others call it: `APP_NAME`, or what its file says as `name`. A
-# deploy settles that name to an id, which the service's spec keeps from then on.
+# Each also has a tenant-wide name, which other apps use: `APP_NAME`, or the `name` in its Compose file. A
+# deploy resolves that name to an id, which the service's spec keeps from then on.
 
 
 Part = objects.Network | objects.Volume
 
 
 def network_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Network | None:
-    """The network that a service of `app` calls `name`; None where there is none."""
+    """Returns the network that a service of `app` calls `name`, or None."""
     if external := spec.external_networks.get(name):
         return store.get(objects.Network, external)
     return store.table(objects.Network).unique("name", (tenant, app, name))
 
 
 def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Volume | None:
-    """The same of a volume."""
+    """Returns the volume that a service of `app` calls `name`, or None."""
     if external := spec.external_volumes.get(name):
         return store.get(objects.Volume, external)
     return store.table(objects.Volume).unique("name", (tenant, app, name))
 
 
 def called(part: Part) -> str:
-    """How files of other apps call it."""
+    """Returns the name by which other apps' Compose files refer to a network or volume."""
     return part.shared_name or f"{part.app}_{part.meta.name}"
 
 
 def external_ids(
     store: Store, latest: Callable[[objects.Service], objects.Service | None] = lambda service: service
 ) -> dict[str, str]:
-    """Of what services use of other apps: id of the part -> "APP/SERVICE" of one that uses it. `latest`: a service as
-    it is now; None: it is gone."""
+    """Maps the id of each external network or volume in use to one user's "APP/SERVICE". `latest` returns a
+    service's current state, or None if it is gone."""
     found: dict[str, str] = {}
     for stored in store.table(objects.Service).where(uses_external):
         service = latest(stored)
@@ -167,7 +166,7 @@ def external_ids(
 
 
 def uses_external(user: objects.Service | objects.Task) -> bool:
-    """It uses parts of other apps, or an earlier version of it did."""
+    """Returns whether this or an earlier version uses networks or volumes of other apps."""
     revisions = user.revisions if isinstance(user, objects.Service) else ()
     specs = [spec_of_any(user), *(each.spec for each in revisions)]
     return any(spec.external_networks or spec.external_volumes for spec in specs)
@@ -182,7 +181,7 @@ def _ids(spec: objects.ServiceSpec) -> Iterable[str]:
 
 
 def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
-    """Whether a ready task is on the side that balancers and names send clients to."""
+    """Returns whether a ready task is on the blue/green side that balancers and DNS send clients to."""
     if service is None or not service.HasField("traffic"):
         return True
     newer = task.generation >= service.traffic.generation
@@ -190,13 +189,13 @@ def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
 
 
 def kept_until_unix_ms(service: objects.Service) -> int | None:
-    """Until when the older tasks of a blue/green change stay as they are: None while it has not switched."""
+    """Returns until when the older tasks of a blue/green change are kept; None before traffic has switched."""
     if not service.traffic.switched:
         return None
     return service.traffic.switched_unix_ms + service.spec.rollout.keep_ms
 
 
-# Fields that tasks do not see. Of messages that say nothing else, the whole message.
+# Fields whose change replaces no task. Outside `_PARTS`, the whole top-level field is ignored.
 _PARTS = ("container", "resources")
 
 
@@ -204,7 +203,7 @@ _QUIET = [target.split(".") for target in SERVICE.without_restarts()]
 
 
 def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    """What of a spec its tasks depend on: where two versions are the same in it, no task is replaced."""
+    """Returns the part of a spec that tasks depend on. If two versions agree in it, no task is replaced."""
     copy = objects.ServiceSpec()
     copy.CopyFrom(spec)
     for first, *rest in _QUIET:
@@ -226,7 +225,7 @@ def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
 
 
 def key_of(metric: objects.ScrapedMetric) -> bytes:
-    """Which metric it is, whatever is wanted of it."""
+    """Returns a key that identifies a metric regardless of its target value."""
     plain = objects.ScrapedMetric()
     plain.CopyFrom(metric)
     plain.target_thousandths = 0
@@ -234,7 +233,7 @@ def key_of(metric: objects.ScrapedMetric) -> bytes:
 
 
 def wanted_of(service: objects.Service) -> list[objects.ScrapedMetric]:
-    """Each once: that by which it is scaled, and those of a canary's check while new tasks come in."""
+    """Returns the distinct metrics to scrape: the autoscaler's, and a canary check's during a rollout."""
     found: dict[bytes, objects.ScrapedMetric] = {}
     metrics: list[objects.ScrapedMetric] = []
     if service.spec.autoscale.HasField("metric"):
@@ -248,7 +247,7 @@ def wanted_of(service: objects.Service) -> list[objects.ScrapedMetric]:
 
 
 def is_checked(service: objects.Service) -> bool:
-    """A new version of it is on its way, and what its tasks say decides how that goes on."""
+    """Returns whether a rollout is in progress whose next step depends on its tasks' metrics."""
     rollout = service.rollout
     if not service.spec.rollout.HasField("check") or service.removing:
         return False

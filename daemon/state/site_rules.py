@@ -1,4 +1,4 @@
-"""Which addresses and zones a host may have in a stretched cluster. Pure; what is not allowed raises Refused."""
+"""Checks the addresses and zones of hosts in a stretched (multi-site) cluster. Pure; violations raise Refused."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def is_public(node: objects.Node) -> bool:
 
 
 def is_any_stretched(store: Store) -> bool:
-    """Also of a store that has no cluster yet."""
+    """Returns whether the cluster is stretched; False for a store that has no cluster yet."""
     return any(map(is_stretched, store.table(objects.Cluster)))
 
 
@@ -46,7 +46,7 @@ def zones_of(store: Store) -> list[str]:
 
 
 def set_public_address(node: objects.Node, text: str, seen: str = "") -> None:
-    """`text`: as operators write it; empty: none. `seen`: the address that the host's join came from."""
+    """Sets the address from an operator's `text`; empty clears it. `seen` is the source address of the host's join."""
     if text == AUTOMATIC:
         if not seen or _is_private(seen):
             why = f"this host reached the cluster from the private address {seen}" if seen else "only a join can tell"
@@ -63,7 +63,7 @@ def _is_private(address: str) -> bool:
 
 
 def require_zone(store: Store, node: objects.Node) -> None:
-    """Of a new host. Hosts without a zone count as one site, and would send to each other in the clear."""
+    """Requires a zone of a new host where needed: hosts without one count as one site, and talk unencrypted."""
     if ZONE_LABEL in node.meta.labels:
         return
     stretched = is_stretched(cluster_of(store))
@@ -73,8 +73,8 @@ def require_zone(store: Store, node: objects.Node) -> None:
 
 
 def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
-    """The cluster as it is once `node` is stored. The first public address stretches it; where its voters are in
-    several zones already, they get theirs one by one, and the last does."""
+    """Returns the cluster as it will be once `node` is stored. The first public address stretches it; if its voters
+    are in several zones already, they get theirs one by one, and the last one stretches it."""
     if not node.public_address and not is_stretched(cluster):
         return cluster
     before = store.get(objects.Node, node.meta.id)
@@ -102,20 +102,20 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
 
 
 def same_address(store: Store, node: objects.Node, address: str) -> list[objects.Node]:
-    """Other hosts that have this private address in the network that `node` is in."""
+    """Returns the other hosts that have this private address in `node`'s network."""
     by_zone = bool(node.public_address) or is_any_stretched(store)
     others = (each for each in store.table(objects.Node).grouped(_address, address) if each.meta.id != node.meta.id)
     return [each for each in others if not by_zone or zone_of(each) == zone_of(node)]
 
 
 def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
-    """A host that named another's key would take its place in every tunnel."""
+    """Returns whether a site key is valid and no other host's, whose place it would take in every tunnel."""
     holders = store.table(objects.Node).grouped(_site_key, key.hex())
     return len(key) == KEY_BYTES and all(each.meta.id == node_id for each in holders)
 
 
 def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -> None:
-    """Nobody can tell beforehand whether the host reaches its new neighbours."""
+    """Refuses a move into an occupied zone, since nobody can know whether the host reaches its new neighbours."""
     zone = zone_of(after)
     if zone == zone_of(before) or not is_stretched(cluster_of(store)):
         return
@@ -128,7 +128,7 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
 
 
 def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> list[str]:
-    """Of a host that seems to be behind NAT, and that the voters will call at its private address."""
+    """Warns if a host seems to be behind NAT while the voters will call it at its private address."""
     voters = store.table(objects.Node).where(has_voter_role)
     known = (node.address, node.public_address, *node.description.addresses, *(each.address for each in voters))
     if not seen or seen in known or ipaddress.ip_address(seen).is_loopback:
@@ -169,8 +169,8 @@ def _check_private(store: Store, node: objects.Node) -> None:
 
 
 def _hidden_voters(store: Store, node: objects.Node) -> list[str]:
-    """Once `node` is stored, the names of those without a public address, where voters are in several zones. Consensus
-    must not depend on a relay that consensus chooses."""
+    """Returns the names of the voters without a public address once `node` is stored, if voters span several zones.
+    Consensus must not depend on a relay that consensus chooses."""
     others = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]
     voters = [*others, node] if has_voter_role(node) else others
     several = len(set(map(zone_of, voters))) > 1

@@ -1,4 +1,4 @@
-"""Changes of what is asked of a volume that exists. Pure."""
+"""Applies changed storage settings to an existing volume. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def is_convertible(storage: Storage) -> bool:
 
 
 def _how_to_get(volume: Volume, had: Storage, asked: Storage) -> str:
-    """For a change that needs the data to be copied."""
+    """Returns advice for a change that needs the data to be copied."""
     if not is_convertible(had) or not is_convertible(asked):
         return _ANEW
     words = ["fairway volume convert", full_name(volume), "--driver", driver_of(asked), *options_of(asked)]
@@ -38,7 +38,7 @@ def _how_to_get(volume: Volume, had: Storage, asked: Storage) -> str:
 
 
 def fixed_difference(had: Storage, asked: Storage) -> str:
-    """The first option that differs and cannot change in place; empty if there is none."""
+    """Returns the first option that differs and cannot change in place; empty if there is none."""
     fixed = {
         "driver": (driver_of(had), driver_of(asked)),
         "filesystem": (had.file_system, asked.file_system or had.file_system),
@@ -51,7 +51,7 @@ def fixed_difference(had: Storage, asked: Storage) -> str:
 
 
 def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
-    """Raises Refused where its driver cannot do `what`."""
+    """Raises Refused if the volume's driver lacks the capability, which `what` describes."""
     able = capabilities(volume.storage)
     for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
         if plugin.name == volume.storage.plugin:
@@ -65,7 +65,7 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
 
 
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
-    """Raises Refused."""
+    """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
     require(draft, volume, Can.GROW, "grow")
     name, more = full_name(volume), size_bytes - volume.storage.size_bytes
     if more < 0:
@@ -82,7 +82,8 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
 
 
 def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
-    """As a file says now; returns warnings. `named`: the declared one, if `volume` is a slot's. Raises Refused."""
+    """Applies a Compose file's storage settings, and returns warnings. For a slot's volume, `named` is the declared
+    volume. Raises Refused."""
     had, name = volume.storage, f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
         if asked.ByteSize():

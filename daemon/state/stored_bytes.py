@@ -1,4 +1,4 @@
-"""How many bytes a tenant keeps in the cluster's state, and how many a change would add. Pure."""
+"""Counts the bytes that a tenant keeps in the cluster's state, and those that a change would add. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _COUNTED = (*(kind.message for kind in KINDS if kind.owner is Owner.TENANT), Cer
 
 
 class _BytesByTenant:
-    """Running sums over one table (raft/derived.py)."""
+    """Keeps running sums by tenant over one table (raft/derived.py)."""
 
     def __init__(self) -> None:
         self.sums: Counter[str] = Counter()

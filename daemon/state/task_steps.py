@@ -1,4 +1,4 @@
-"""Making, stopping and forgetting single tasks: the only steps that the orchestrator's planners take. Pure."""
+"""Creates, stops and deletes single tasks: the only steps that the orchestrator's planners take. Pure."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ def create_task(
     run: int = 0,
     inherits: str = "",
 ) -> objects.Task:
-    """A pending task for a slot: of the service as it is now, or the same again as `like`; of a job, for a run.
-    `inherits`: whose volumes without a name it takes over, if it gets to their host."""
+    """Creates a pending task for a slot, from the service's current version or that of `like`; `run` is a job's run.
+
+    `inherits` is the task whose anonymous volumes it takes over if it is placed on their host.
+    """
     task = objects.Task(
         app=service.app,
         service_id=service.meta.id,
@@ -59,7 +61,7 @@ def create_task(
 
 
 def stop_task(draft: Draft, task: objects.Task, why: str) -> None:
-    """The task is to end, or gives its slot to another if it has. A pending one is forgotten at once."""
+    """Requests that a task stop, which frees its slot even if it has ended. A pending task is deleted at once."""
     if not assigned(task):
         draft.delete(task)
     elif wanted(task):
@@ -77,15 +79,15 @@ def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = 
 
 
 def request_stop(task: objects.Task, why: str) -> None:
-    """Changes `task` in place."""
+    """Sets the desired state of `task` to stopped, in place."""
     task.interrupted = not ended(task)
     task.desired = objects.DESIRED_STATE_STOPPED
     task.desired_message = why[:DESIRED_MESSAGE_CHARACTERS_MAX]
 
 
 def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
-    """Tasks on a host that is down count as ended, though their containers may still run there; those of a
-    host that was removed are gone for good."""
+    """Marks the tasks of down hosts as lost, though their containers may still run. Those of removed hosts are also
+    released."""
     for task in tasks:
         if draft.full:
             break
@@ -101,14 +103,14 @@ def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes:
 
 
 def waits_for(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
-    """Whether the task is to start again on its own host, which is down, rather than elsewhere."""
+    """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
     if is_kept(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
         return False  # it waits for longer, and holds up nothing
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
 
 def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = False) -> None:
-    """Changes `task` in place. `reachable`: the host answers, and only its daemon does not."""
+    """Marks the task of a down host as lost, in place. `reachable` means that only the host's daemon is down."""
     running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
     if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
         task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
@@ -117,14 +119,14 @@ def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = Fal
 
 
 def mark_lost(task: objects.Task, why: str) -> None:
-    """Changes `task` in place."""
+    """Sets the state of `task` to lost, in place."""
     task.status.state = objects.TASK_STATE_LOST
     task.status.ready = False
     task.status.message = why
 
 
 def release_task(draft: Draft, task: objects.Task) -> None:
-    """Nothing of the task is left on any host: its address may be leased again."""
+    """Frees the address and other leases of a task of which nothing is left on any host."""
     if not task.address:
         return
     for lease in leases_held_by(draft.store, task.meta.id):
@@ -133,9 +135,9 @@ def release_task(draft: Draft, task: objects.Task) -> None:
 
 
 def forget_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
-    """Deletes records of tasks that are over and gone, but for the last of each slot in `slots_kept`.
+    """Deletes the records of ended and cleaned-up tasks, except the newest few of each slot in `slots_kept`.
 
-    Anonymous volumes go with the records of the tasks that had them last, so failed starts must not push those out.
+    Anonymous volumes are deleted with the record of their last task, so failed starts must not push that out.
     """
     keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
     for task in sorted((each for each in tasks if each.status.keeps_data and each.slot in slots_kept), key=age_key):

@@ -1,8 +1,8 @@
-"""What the fields of a task mean, in one place: ended, gone, alive, settled.
+"""Defines the predicates on a task's state (ended, gone, alive, settled), and applies restart policies.
 
-A task's status only moves forward, unless a lost task is resumed. An ended task still holds its address until its host
-has reported that nothing of it is left; then `address` is cleared and its lease deleted in one transaction. So an
-assigned task without an address is *gone*.
+A task's status only moves forward, unless a lost task is resumed. An ended task still holds its address until its
+host has reported that nothing of it is left; then `address` is cleared and its lease deleted in one transaction. So
+an assigned task without an address is *gone*.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ ENDED_STATES = frozenset(
     {objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST},
 )
 _OF_THE_HOST = ("/etc/", "/dev/", "/proc/", "/sys/", "/run/", "/var/run/")
-SETTLE_MS = 1_000  # a task without a health check counts as replaced-by only after running this long
-SETTLE_SAID_MS = 300  # ... where its service says how it is updated, and so what happens when one fails later
+SETTLE_MS = 1_000  # a replacement without a health check is relied on only after running this long
+SETTLE_SAID_MS = 300  # the same, if the service has update settings, which handle later failures
 
 
 def ended(task: objects.Task) -> bool:
-    """Its container has ended, or its host is down."""
+    """Returns whether the task's container has ended, or its host is down."""
     return task.status.state in ENDED_STATES
 
 
 def is_history(task: objects.Task) -> bool:
-    """It has ended and something else has taken its place, or nothing will."""
+    """Returns whether the task has ended and was either replaced or never will be."""
     return ended(task) and task.desired == objects.DESIRED_STATE_STOPPED
 
 
 def resumable(task: objects.Task) -> bool:
-    """Lost, but it takes its place again if it still runs when its host returns (services/absences.py)."""
+    """Returns whether a lost task gets its slot back if it still runs when its host returns."""
     return task.absence.resumable
 
 
 def kept(task: objects.Task) -> bool:
-    """Resumable, and its slot waits for it: its service says `on_disconnect: keep`."""
+    """Returns whether the task is resumable and its slot waits for it (`on_disconnect: keep`)."""
     return task.absence.kept and resumable(task) and wanted(task)
 
 
@@ -47,27 +47,27 @@ def assigned(task: objects.Task) -> bool:
 
 
 def gone(task: objects.Task) -> bool:
-    """Nothing of it is left on any host; only its record is."""
+    """Returns whether nothing of the task is left on any host, only its record."""
     return not task.address
 
 
 def wanted(task: objects.Task) -> bool:
-    """Its slot is its own: desired to run, whether or not it has ended meanwhile."""
+    """Returns whether the task's desired state is running, even if it has ended. Such a task owns its slot."""
     return task.desired == objects.DESIRED_STATE_RUNNING
 
 
 def alive(task: objects.Task) -> bool:
-    """Wanted, and not ended: pending tasks too."""
+    """Returns whether the task is wanted and has not ended. Pending tasks count."""
     return wanted(task) and not ended(task)
 
 
 def pending(task: objects.Task) -> bool:
-    """It waits for a host."""
+    """Returns whether the task waits for a host."""
     return not assigned(task) and alive(task)
 
 
 def serving(task: objects.Task) -> bool:
-    """Running, wanted and ready for traffic."""
+    """Returns whether the task is running, wanted and ready for traffic."""
     return alive(task) and task.status.state == objects.TASK_STATE_RUNNING and task.status.ready
 
 
@@ -76,13 +76,13 @@ def succeeded(task: objects.Task) -> bool:
 
 
 def done_well(task: objects.Task) -> bool:
-    """It has ended with success, and its policy asks for no further run."""
+    """Returns whether the task has succeeded, and its restart policy asks for no further run."""
     return succeeded(task) and spec_of(task).restart.condition != objects.RestartPolicy.CONDITION_ANY
 
 
 def settled_at_unix_ms(task: objects.Task) -> int | None:
-    """When a replacement may be relied on: at once where a health check says so, else after a moment
-    without a change (in the leader's time, so hosts' clocks do not matter). None: not ready."""
+    """Returns when a replacement may be relied on, or None if it is not ready: at once if its health check passes,
+    else after a short time without changes (by the leader's clock, so hosts' clocks do not matter)."""
     if not serving(task):
         return None
     if task.status.health == objects.HEALTH_HEALTHY:
@@ -98,8 +98,7 @@ def settled(task: objects.Task, now_unix_ms: int) -> bool:
 
 
 def data_mounts(spec: objects.ServiceSpec) -> list[str]:
-    """Paths of the host that a task writes to as if they were its volumes; sorted. Sockets and what describes the host
-    itself are none."""
+    """Returns the sorted host paths that a task writes to as if they were volumes, except sockets and system paths."""
     return sorted(
         {
             mount.source.rstrip("/")
@@ -113,12 +112,12 @@ def data_mounts(spec: objects.ServiceSpec) -> list[str]:
 
 
 def has_local_data(task: objects.Task) -> bool:
-    """It has data on its host that do not tie it there: anonymous volumes, or paths that it writes to."""
+    """Returns whether the task has data on its host that do not pin it there: anonymous volumes or writable paths."""
     return task.status.keeps_data or bool(data_mounts(spec_of(task)))
 
 
 def named_volumes(spec: objects.ServiceSpec) -> list[str]:
-    """Names of the volumes, within the app, that bind a task to a host; sorted."""
+    """Returns the sorted names, within the app, of the volumes that bind a task to a host."""
     return sorted({mount.source for mount in named_mounts(spec)})
 
 
@@ -141,7 +140,7 @@ WINDOW_MS_DEFAULT = 10_000
 
 @dataclass(frozen=True)
 class Restart:
-    """The next run of a slot. `message` says why it waits; empty where it does not."""
+    """Describes the next run of a slot. `message` says why it waits, and is empty if it does not."""
 
     not_before_unix_ms: int
     attempt: int
@@ -149,10 +148,10 @@ class Restart:
 
 
 def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
-    """What follows an ended task by its own restart policy; None: nothing, its slot is done.
+    """Returns the restart that an ended task's policy calls for, or None if its slot is done.
 
-    A lost task is followed at once: its host failed, not the task. A run longer than the policy's window
-    clears the count of failures. `attempt` counts failures in a row, so the wait is delay x 2^(attempt - 1).
+    A lost task is replaced at once: its host failed, not the task. A run longer than the policy's window resets the
+    count of failures. `attempt` counts failures in a row, so the wait is delay x 2^(attempt - 1).
     """
     policy = spec_of(task).restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
@@ -185,9 +184,10 @@ def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None
 
 
 def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
-    """What follows a task of a job that has ended without success; None: nothing, its tries are used up.
+    """Returns the retry for a job's failed task, or None if its attempts are used up.
 
-    However long it ran, every failure counts; a lost task is followed at once and does not."""
+    Every failure counts, however long the task ran. A lost task does not count, and is replaced at once.
+    """
     policy = spec_of(task).restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
         return None
@@ -197,12 +197,12 @@ def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
 
 
 def backoff_ms(first_ms: int, attempt: int) -> int:
-    """`first_ms` for the first attempt, doubled for each further one, at most five minutes."""
+    """Returns `first_ms` for the first attempt, doubled for each further one up to five minutes."""
     return delay_after(attempt, first_ms, max(first_ms, DELAY_MS_MAX))
 
 
 def ending(task: objects.Task) -> str:
-    """How it ended, in words."""
+    """Returns a message that says how the task ended."""
     status = task.status
     if status.out_of_memory:
         return "it ran out of memory"

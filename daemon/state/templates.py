@@ -1,4 +1,4 @@
-"""A task with Swarm's templates filled in. Pure."""
+"""Fills in Swarm's templates in a task. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ def labels_for_templates(spec: objects.ServiceSpec, service: objects.Service) ->
 
 
 def filled_task(task: objects.Task, node_name: str, architecture: str) -> objects.Task:
-    """Itself where it has no template. `architecture`: of its host, in either spelling. Raises TemplateError."""
+    """Returns the task with its templates filled in, or itself if it has none. `architecture` is the host's, as
+    "amd64" or "x86_64". Raises TemplateError."""
     if not texts_with_braces(spec_of(task).container):
         return task
     task = with_spec(task)

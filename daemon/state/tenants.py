@@ -1,4 +1,4 @@
-"""Tenants as the store has them. Pure."""
+"""Reads tenants, their isolation and their strictness from the store. Pure."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from spec.words import advice_in, in_tenant
 
 
 def tenant_of(stored: Any) -> str:
-    """Objects of early releases name none."""
+    """Returns an object's tenant; the default one for objects from early releases, which name none."""
     return stored.meta.name if isinstance(stored, objects.Tenant) else stored.meta.tenant or DEFAULT_TENANT
 
 
 def app_of(stored: Any) -> str:
-    """Empty for an object that belongs to no app."""
+    """Returns the name of an object's app; empty if it belongs to none."""
     return stored.meta.name if isinstance(stored, objects.App) else getattr(stored, "app", "")
 
 
@@ -33,23 +33,23 @@ def isolated_tenants(store: Store) -> frozenset[str]:
 
 
 def isolated_tenant(store: Store, name: str) -> objects.Tenant | None:
-    """The tenant with its grants; None where it is not isolated, so that nothing needs a grant."""
+    """Returns the tenant with its grants, or None if it is not isolated and so needs no grants."""
     tenant = whole(store).table(objects.Tenant).unique("name", name)
     return tenant if tenant is not None and tenant.isolated else None
 
 
 def other_isolated_tenants(store: Store, name: str) -> list[objects.Tenant]:
-    """What is granted to them is kept from tenant `name`. Messages must not name them."""
+    """Returns the other isolated tenants, whose grants tenant `name` may not use. Messages must not name them."""
     return [each for each in whole(store).table(objects.Tenant) if each.isolated and each.meta.name != name]
 
 
 def grant_hint(tenant: str, option: str, value: object) -> str:
-    """`option`: a key of spec/tenants.py."""
+    """Returns advice on how an admin grants a value. `option` is a key in spec/tenants.py."""
     return f"an admin allows it with `fairway tenant update {tenant} --{option} {shlex.quote(str(value))}`"
 
 
 def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
-    """Of each account, and of each rule by which an OIDC provider gives accounts."""
+    """Yields the grants of each account that is not revoked, and of each OIDC rule."""
     for account in whole(store).table(Account):
         if not account.revoked_unix_ms:
             yield as_delegated(account.grants) if account.kind == Account.KIND_REGION else account.grants
@@ -57,19 +57,19 @@ def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
 
 
 def as_delegated(grants: Sequence[Grant]) -> list[Grant]:
-    """Of a region: even if it is an admin, it passes on the calls of limited callers."""
+    """Caps a region's grants at developer: even if it is an admin, it forwards the calls of limited callers."""
     return [Grant(role=min(each.role, ROLE_DEVELOPER), tenant=each.tenant, app=each.app) for each in grants]
 
 
 def deployed_to(grants: Sequence[Grant]) -> set[str]:
-    """Tenants in which a limited caller with these grants may deploy; "" stands for all."""
+    """Returns the tenants in which a limited caller with these grants may deploy; "" stands for all."""
     if any(grant.role == ROLE_ADMIN and not grant.tenant for grant in grants):
         return set()
     return {grant.tenant for grant in grants if Verb.DEPLOY in verbs_of(grant.role)}
 
 
 class Strictness:
-    """Which tenants are strict: the isolated ones, and those in which a limited caller may deploy or exec."""
+    """Contains the strict tenants: the isolated ones, and those in which a limited caller may deploy or exec."""
 
     def __init__(self, store: Store) -> None:
         self.isolated = isolated_tenants(store)
@@ -77,7 +77,7 @@ class Strictness:
 
     @cached_property
     def _delegated(self) -> set[str]:
-        """Reads every account, so it waits until a tenant that is not isolated is asked about."""
+        """Returns the tenants in which limited callers may deploy. It reads every account, so it is computed lazily."""
         return {name for grants in grants_in(self._store) for name in deployed_to(grants)}
 
     def __contains__(self, tenant: str) -> bool:
@@ -85,22 +85,22 @@ class Strictness:
 
 
 def host_refusal(node: objects.Node, tenant: str) -> str:
-    """Why the host takes no tasks or volumes of the tenant, to follow "it is"; empty where it does."""
+    """Returns why the host takes no tasks or volumes of the tenant, to follow "it is"; empty if it does."""
     if tenant in node.closed_to:
         return f"outside the host pool of tenant {tenant}"
     return "reserved for another tenant" if node.reserved_for and tenant not in node.reserved_for else ""
 
 
 def name_in_cluster(stored: Any) -> str:
-    """Of a service, task or volume, for those who look at all tenants."""
+    """Returns the tenant-qualified name of a service, task or volume, for readers who see all tenants."""
     return in_tenant(full_name(stored), stored.meta.tenant)
 
 
 def name_for(tenant: str, task: objects.Task) -> str:
-    """Of a task, in a message that `tenant` reads."""
+    """Returns a task's name for a message that `tenant` reads, hiding those of other tenants."""
     return f"{task.app}/{task.meta.name}" if task.meta.tenant == tenant else "a task of another tenant"
 
 
 def advice_on(stored: Any, text: str) -> str:
-    """With the object's tenant in the commands that it suggests, for those who look at all tenants."""
+    """Adds the object's tenant to the commands that `text` suggests, for readers who see all tenants."""
     return advice_in(tenant_of(stored), text)

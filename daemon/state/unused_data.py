@@ -1,7 +1,7 @@
-"""Data that lie on a host unused, and the volumes that they may have been meant for. Pure.
+"""Finds unused volume data on hosts, and the volumes that they may belong to. Pure.
 
-They are left when a host is removed and joins again, or when the cluster's state is older than its volumes. A folder
-does not say whose it is, so its name counts only for the tenant `default`, and only an admin can adopt one.
+Such data are left when a host is removed and joins again, or when the cluster's state is older than its volumes. A
+folder does not record its tenant, so its name counts only for the tenant `default`, and only an admin can adopt it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Found = tuple[Node, UnusedData]
 
 
 def all_unused(store: Store) -> Iterator[Found]:
-    """Without those that the cluster has put to use since their host reported them."""
+    """Yields the unused data that hosts reported, except those that the cluster has since put to use."""
     store = whole(store)
     for node in sorted(store.table(Node).where(_has_unused), key=lambda each: each.meta.name):
         for data in (each for each in node.description.storage.unused if not each.set_aside_of):
@@ -33,7 +33,7 @@ def all_unused(store: Store) -> Iterator[Found]:
 
 
 def set_aside(store: Store) -> dict[str, list[Found]]:
-    """The folders that made way for a copy or a move of their volume, by its id."""
+    """Returns the folders that were set aside for a copy or a move of their volume, by volume id."""
     found: dict[str, list[Found]] = {}
     for node in sorted(whole(store).table(Node).where(_has_unused), key=lambda each: each.meta.name):
         for data in (each for each in node.description.storage.unused if each.set_aside_of):
@@ -42,7 +42,7 @@ def set_aside(store: Store) -> dict[str, list[Found]]:
 
 
 def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
-    """What lies where, and what to do."""
+    """Returns the message and the advice for data that were set aside."""
     return (
         f"other data of volume {name} were set aside in {places_text(found)}",
         f"to use them, pass a tar archive of its folder `data`, or of that in its mounted `image`, to `fairway volume "
@@ -65,7 +65,7 @@ def by_volume(store: Store) -> dict[str, list[Found]]:
 
 
 def named(store: Store, tenant: str, app: str, name: str) -> list[Found]:
-    """For a volume that need not exist yet."""
+    """Returns the unused data that match a volume's name. The volume need not exist yet."""
     volume = whole(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])

@@ -1,4 +1,4 @@
-"""What a tenant uses of its quota, and whether a change stays within it. quota.py does that for the scheduler. Pure."""
+"""Computes a tenant's usage, and checks changes against its quota. quota.py does so for the scheduler. Pure."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is sto
 
 
 class Holdings:
-    """The objects of one tenant, as they will be after `changes`."""
+    """Lists the objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
         self.store, self.tenant, self._changes = whole(store), tenant, changes
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> Holdings:
-        """Those of another tenant, without going through the store again."""
+        """Returns the holdings of another tenant, without scanning the store again."""
         other = copy(self)
         other.tenant = tenant
         return other
@@ -99,7 +99,7 @@ def usage_of(held: Holdings) -> objects.Quota:
 
 
 def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change]) -> None:
-    """Of changes to the tenant's objects. What is over the quota already may stay, and shrink. Raises Refused."""
+    """Raises Refused if the changes exceed the tenant's quota. Usage that is over it already may stay or shrink."""
     name, quota = tenant.meta.name, tenant.quota
     for change in changes:
         for problem in _uncountable(tenant, change.before, change.after):
@@ -127,7 +127,7 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
 
 
 def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
-    """Without a limit or a size it could take any amount, and would count as nothing."""
+    """Yields a problem for each missing limit or size, without which an object could use any amount uncounted."""
     name, quota = tenant.meta.name, tenant.quota
     unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
     if unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):

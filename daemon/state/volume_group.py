@@ -1,4 +1,4 @@
-"""Volumes that the same tasks use, and that therefore change hosts together. Pure."""
+"""Groups the volumes that the same tasks use, which therefore change hosts together. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LOST_KEPT_MS = 30 * 86_400_000
 
 
 class Group:
-    """Of a volume that has a host. `volumes` leaves out those in memory, which begin anew on another host."""
+    """Holds the group of a volume that has a host. `volumes` omits in-memory ones, which start empty elsewhere."""
 
     def __init__(self, draft: Draft, first: Volume, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
@@ -53,7 +53,8 @@ class Group:
         return [task for task in self.tasks if task.node_id == self.node_id and not gone(task)]
 
     def why_pinned(self, by_itself: bool) -> str:
-        """Why it stays on its host; `by_itself`: in a drain or a failure."""
+        """Returns why the group cannot leave its host, or "". `by_itself` means automatically, in a drain or a
+        failure."""
         for service in self.services.values():
             if follows_hosts(service.spec) or shares(service.spec):
                 return f"the tasks of {service.meta.name} are bound to their hosts"
@@ -65,7 +66,7 @@ class Group:
         return ""
 
     def begin_move(self, target: Node, drain: bool) -> None:
-        """The pools of the target must take it."""
+        """Starts moving the group to `target`, whose pools must have room for it."""
         assert self.home is not None
         for each in map(self._draft.edit, self.volumes):
             claim_folder(each, self.home)
@@ -88,7 +89,7 @@ class Group:
                     grant(edited, self.home or Node(meta=objects.Meta(id=self.node_id)), each.pool)
 
     def hand_over(self, target: Node) -> None:
-        """Of released volumes. The old host keeps its data as a copy, at least until the target has opened them."""
+        """Grants released volumes to `target`. The old host keeps a copy, at least until the target has opened them."""
         for each in map(self._draft.edit, self.volumes):
             pool = ""
             if (copy := copy_on(each, target.meta.id)) is not None:
@@ -99,14 +100,14 @@ class Group:
         self._leave_memory()
 
     def has_data(self, node_id: str) -> bool:
-        """Whether that host could take over."""
+        """Returns whether that host could take over."""
         return all(
             Can.ATTACH in capabilities(each.storage) or any(copy.node_id == node_id for copy in whole_copies(each))
             for each in self.volumes
         )
 
     def fail_over(self, target: Node) -> None:
-        """To a host that has the data. The old host's tasks count as ended from here on."""
+        """Fails over to a host that has the data. The old host's tasks count as ended from then on."""
         draft, name = self._draft, self.home.meta.name if self.home is not None else "a removed host"
         for each in map(draft.edit, self.volumes):
             told, pool = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name), ""
@@ -154,13 +155,13 @@ class Group:
 
 
 def spec_for(service: objects.Service, volume: Volume) -> objects.ServiceSpec:
-    """As the tasks that have this volume run it."""
+    """Returns the service's spec as it is for the tasks that mount this volume."""
     slot = volume.meta.name.rpartition(".")[2]
     return spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
 
 
 def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, list[Volume]]]:
-    """The services that name a volume, each with all that its tasks have together with it."""
+    """Yields the services that mount a volume, each with all the volumes that those tasks mount."""
     table, app = draft.store.table(objects.Service), (volume.meta.tenant, volume.app)
     others = (each for each in table.where(uses_external) if (each.meta.tenant, each.app) != app)
     for service in (*table.by("app", app), *others):

@@ -1,4 +1,4 @@
-"""Whether the tasks of a volume are letting go of it, as after `fairway scale SERVICE=0`. Pure."""
+"""Checks whether a volume's tasks are releasing it, as after `fairway scale SERVICE=0`. Pure."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from raft.store import Store
 
 
 def is_scaled_away(store: Store, service: Service, volume: Volume) -> bool:
-    """Whether the service is to have no task that mounts the volume."""
+    """Returns whether the service should have no task that mounts the volume."""
     slot = volume.meta.name.rpartition(".")[2]
     slots = slots_of(service, store.table(Node).by_id(), [*store.table(Task).by("service", service.meta.id)])
     return int(slot) not in slots if slot.isdecimal() and has_own_volumes(service.spec) else not slots
 
 
 def is_being_released(store: Store, volume: Volume) -> bool:
-    """Whether it has tasks, and all of them are stopping or about to."""
+    """Returns whether the volume has tasks, and all of them are stopping or about to."""
 
     def stays(task: Task) -> bool:
         service = store.get(Service, task.service_id)

@@ -1,7 +1,7 @@
-"""Named volumes of which each slot has one of its own: `data` of slot 2 is the volume `data.2`. Pure.
+"""Finds, creates and binds named volumes, including per-slot ones: `data` of slot 2 is the volume `data.2`. Pure.
 
-The task's spec names its own volume, so hosts need not know of this. Of a service that follows hosts the slot is
-the host's, so each host has its own.
+A task's spec names its slot's volume, so hosts need not know about this. In a global service each host is a slot,
+and so has its own volume.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from spec.volumes.storage import SEARCHING, full_name
 
 
 def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
-    """The service's spec as the tasks of a slot have it."""
+    """Returns the service's spec as it is for the tasks of one slot."""
     if not has_own_volumes(spec) or not any(named_mounts(spec)):
         return spec
     own = objects.ServiceSpec()
@@ -36,8 +36,8 @@ def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
 
 
 def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, objects.Node]) -> objects.Volume | None:
-    """A volume that a task names; one of a slot's own is made when the slot's first task needs it. None: its app has
-    none of this name. Raises Refused (EXHAUSTED) where the tenant may have no more."""
+    """Returns a volume that a task names, or None if its app has none of this name. Creates a per-slot volume on
+    first use. Raises Refused (EXHAUSTED) if the tenant may have no more."""
     table = draft.store.table(objects.Volume)
     stored = external_parts.volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
     volume = draft.get(objects.Volume, stored.meta.id) if stored is not None else None
@@ -67,7 +67,7 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
 
 
 def key_in_file(volume: objects.Volume, services: Iterable[objects.Service]) -> str:
-    """Its key under `volumes` in the Compose file of its app, whose `services` these are; empty if none mounts it."""
+    """Returns the volume's key under `volumes` in its app's Compose file; empty if none of `services` mounts it."""
     name = volume.meta.name
     stem, _, slot = name.rpartition(".")
     for spec in (each.spec for each in services if not each.removing):
@@ -85,7 +85,7 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
         volume.node_id, volume.problem = node.meta.id, ""
-        volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host would never say that it is made
+        volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host never reports that it was created
         volume.ClearField("search")
     elif (refusal := draft.pools.refusal(node, [volume])) is not None:
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} {refusal.verb_one}", Kind.NOT_POSSIBLE)
@@ -94,14 +94,14 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
 
 
 def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
-    """Those that are being made from it."""
+    """Returns the volumes that are being created from this one's snapshots."""
     beside = (each for each in store.table(objects.Volume).by("node", volume.node_id) if not each.created)
     return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
 
 
 def off_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
-    """The volumes of a task as the scheduler is to see them. Those that still are what they began with can be made
-    again elsewhere, where the task has no other ones on hosts that are down: these are copies without a host."""
+    """Returns a task's volumes as the scheduler should see them. If all those on lost hosts still have their initial
+    content, they can be recreated elsewhere, and are returned as copies without a host."""
     lost = [
         volume
         for volume in volumes
@@ -113,8 +113,8 @@ def off_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, object
 
 
 def leave_host(volume: objects.Volume) -> objects.Volume:
-    """Changes it in place, and returns it."""
-    volume.node_id, volume.unchanged = "", False  # until its next host has looked
+    """Clears the volume's host in place, and returns the volume."""
+    volume.node_id, volume.unchanged = "", False  # until its next host has checked it
     return volume
 
 
@@ -140,7 +140,7 @@ def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_wa
 
 
 def uses(task: objects.Task, volume: objects.Volume) -> bool:
-    """Whether a task mounts the volume, or will."""
+    """Returns whether a task mounts the volume, or will."""
     external = spec_of(task).external_volumes
     return volume.meta.id in external.values() or (
         (task.meta.tenant, task.app) == (volume.meta.tenant, volume.app)

@@ -1,4 +1,4 @@
-"""Whether the cluster can still decide anything after the loss of a host. Pure."""
+"""Checks whether the cluster keeps its quorum after the loss of a host. Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ VOTERS_FOR_FAILOVER_MIN = 3
 
 
 def few_voters(nodes: Mapping[str, Node]) -> list[Node]:
-    """The voters, if they are so few that the cluster needs each of them; otherwise none."""
+    """Returns the voters if they are so few that the cluster needs each of them; otherwise none."""
     voters = [node for node in nodes.values() if node.voter]
     return sorted(voters, key=lambda node: node.meta.name) if len(voters) < VOTERS_FOR_FAILOVER_MIN else []
 
 
 def few_voters_warning(nodes: Mapping[str, Node]) -> str:
-    """For volumes that fail over; empty if the cluster can lose any one host."""
+    """Returns a warning for volumes that fail over; empty if the cluster can lose any one host."""
     if not (names := " or ".join(node.meta.name for node in few_voters(nodes))):
         return ""
     return (
@@ -26,7 +26,7 @@ def few_voters_warning(nodes: Mapping[str, Node]) -> str:
 
 
 def why_no_majority_without(node_id: str, nodes: Mapping[str, Node]) -> str:
-    """Why nothing fails over from that host; empty if the cluster can do without its vote."""
+    """Returns why nothing fails over from that host; empty if the cluster can do without its vote."""
     if all(node.meta.id != node_id for node in few_voters(nodes)):
         return ""
     return f"with fewer than three voters, the cluster has no leader without {nodes[node_id].meta.name}"

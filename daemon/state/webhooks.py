@@ -1,4 +1,4 @@
-"""What a tenant's webhook may be and reach. Pure."""
+"""Validates new webhooks, and limits the addresses that a tenant's webhook may reach. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook se
 
 
 def plan_webhook(draft: Draft, webhook: Webhook) -> None:
-    """Raises Refused."""
+    """Creates a webhook. Raises Refused if a tenant has too many, or may not reach its host."""
     if webhook.confined:
         tenant = tenant_of(webhook)
         if (
@@ -34,6 +34,6 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
 
 
 def confined_problem(store: Store, host: str) -> str:
-    """Why a tenant's webhook gets nothing at an address; a name is checked when it is resolved. The leader sends the
-    requests, and it reaches every host and the tasks of every tenant."""
+    """Returns why a tenant's webhook may not contact an address, or ""; a name is checked once it is resolved. The
+    leader sends the requests, and it can reach every host and every tenant's tasks."""
     return address_problem(host) or (INSIDE.format(host) if host in ClusterNetworks(store) else "")

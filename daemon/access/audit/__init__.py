@@ -1,1 +1,1 @@
-"""The audit log: who did what, as records in the store."""
+"""Keeps the audit log: records in the store of who did what."""

@@ -28,7 +28,7 @@ from spec.app import DEFAULT_TENANT
 ADMIN_WAIT_S_MAX = 2.0
 WAIT_S_MAX = 10.0  # of other callers: long enough for an election
 REFUSAL_WAIT_S_MAX = 1.0
-OPERATION_BYTES_MAX = 192  # beside its object
+OPERATION_BYTES_MAX = 192  # overhead, in addition to its object
 RECORD_BYTES_MAX = 16 << 10
 
 _OF_RIGHTS = (MISSING_RIGHT, REVOKED, EXPIRED)
@@ -38,7 +38,7 @@ NOT_STORED = "the audit log cannot be written"
 
 @contextlib.asynccontextmanager
 async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any]]:
-    """For `Feature.around_calls`."""
+    """Wraps a call in order to audit it; registered in `Feature.around_calls`."""
     if not is_recording(call.member.store) or call.method.descriptor.name in _UNRECORDED:
         yield call, request
         return
@@ -56,7 +56,7 @@ async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator
 
 
 class _CallAudit:
-    """The `Auditor` of one call."""
+    """Implements `Auditor` for one call."""
 
     def __init__(self, recorder: Recorder, call: Call, request: Any) -> None:
         self._recorder = recorder
@@ -66,7 +66,7 @@ class _CallAudit:
         self._request = None if self._receive is not None else request
         self._acted = False
         self._in_changes: list[str] = []  # ids of records that were planned, and may have been committed
-        self._too_large: AuditRecord | None = None  # that of a change without room for it
+        self._too_large: AuditRecord | None = None  # a record that did not fit into its transaction
         request_id, leading = getattr(self._request, "request_id", ""), call.leadership.current
         self._is_repeat = leading is not None and leading.writer.has_committed(request_id)
         if call.method.rule.verb is not Verb.VIEW and self._request is not None:
@@ -105,7 +105,7 @@ class _CallAudit:
             raise Refused(f"{NOT_STORED}, so only admins may do this for now; try again", Kind.UNAVAILABLE)
 
     async def ended(self) -> None:
-        """A method that may change something leaves a record even if it wrote nothing."""
+        """Records a successful call. A method that may change something leaves a record even if it wrote nothing."""
         done = self._acted or self._in_changes or self._is_repeat or is_dry_run(self._request)
         if self._too_large is not None or (self._call.method.rule.changes and not done):
             record, self._too_large = self._too_large or self._record(), None
@@ -131,7 +131,7 @@ class _CallAudit:
             self._recorder.add(self._too_large)
 
     def _is_failure(self) -> bool:
-        """Whether the call failed before it did anything, and would have left a record otherwise."""
+        """Returns whether the call failed before it did anything, and would otherwise have left a record."""
         rule, table = self._call.method.rule, self._call.member.store.table(AuditRecord)
         matters = (rule.changes or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
         return matters and not self._acted and not any(each in table for each in self._in_changes)
@@ -161,7 +161,7 @@ class _CallAudit:
 
 
 def _reason(refused: Refused) -> str:
-    """Other messages may quote values of the request."""
+    """Returns the reason to record: usually just the code or kind, as messages may quote values of the request."""
     if refused.code == MISSING_RIGHT and refused.kind is Kind.DENIED:
         return safe_text(refused.message.partition(";")[0])
     return refused.code or refused.kind.value

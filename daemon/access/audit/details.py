@@ -1,4 +1,4 @@
-"""What a record says about a request and about the objects that it touched. Pure.
+"""Describes a request, and the objects that it touched, in an audit record. Pure.
 
 Text is taken only from fields that are named here, so a new field with a password is left out by default.
 """
@@ -63,7 +63,7 @@ def is_dry_run(request: Any) -> bool:
 
 
 def describe_request(record: AuditRecord, request: Any) -> None:
-    """`request`: of a stream, its first message."""
+    """Fills in the record's target, details and command. For a stream, `request` is the first message."""
     if "start" in request.DESCRIPTOR.fields_by_name:
         request = request.start
     details: dict[str, list[str]] = {}
@@ -81,7 +81,8 @@ def describe_request(record: AuditRecord, request: Any) -> None:
 
 
 def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scope) -> None:
-    """Leaves out leases and revisions, and names tasks last: they follow from what was asked for."""
+    """Adds the changed objects to the record. Omits leases and revisions and lists tasks last: they are side
+    effects."""
     shown = (each for each in changes if each.table not in ("leases", TASK_REVISIONS))
     named = sorted(shown, key=lambda each: each.table == "tasks")
     describe_objects(record, [each.after or each.before for each in named], scope)
@@ -90,7 +91,7 @@ def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scop
 
 
 def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope) -> None:
-    """A record that names objects of several tenants belongs to none. `scope`: of the method."""
+    """Adds objects to the record, which gets no tenant if they are of several. `scope` is the method's."""
     if not subjects:
         return
     for each in subjects[:OBJECTS_MAX]:
@@ -107,7 +108,7 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
 
 
 def app_named(store: Store, tenant: str, target: str) -> str:
-    """The app that a call without objects was about, where its target tells."""
+    """Returns the app that a call without objects was about, if its target identifies one."""
     first, slash, _ = target.partition("/")
     if store.table(objects.App).unique("name", (tenant, first)) is not None:
         return first

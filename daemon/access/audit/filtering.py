@@ -1,4 +1,4 @@
-"""Which records a request gets. Pure."""
+"""Decides which audit records match a request. Pure."""
 
 from __future__ import annotations
 

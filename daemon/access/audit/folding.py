@@ -14,14 +14,14 @@ VARIOUS = "various"  # the action in a summary of the refusals beyond that
 
 
 class Folding:
-    """One window. A call that was allowed is only ever folded with identical ones, so no flood hides it."""
+    """Folds the records of one window. Allowed calls are folded only with identical ones, so no flood hides them."""
 
     def __init__(self) -> None:
         self._stored: Counter[object] = Counter()
         self._folded: dict[bytes, AuditRecord] = {}
 
     def folds(self, record: AuditRecord) -> bool:
-        """Adds the record to a summary. False: it must be stored by itself."""
+        """Adds the record to a summary, or returns False if it must be stored by itself."""
         key, budget = _key(record), (record.actor, record.outcome)
         if self._stored[key] >= REPEATS_MAX:
             self._fold(record, record.origin)
@@ -38,7 +38,7 @@ class Folding:
         return list(self._folded.values())
 
     def _fold(self, record: AuditRecord, origin: str) -> None:
-        """The summary has an origin only if all of its calls have the same."""
+        """Counts the record in its summary, which keeps an origin only if all its calls share it."""
         summary = self._folded.setdefault(_key(record), deepcopy(record))
         summary.origin = origin if not summary.count or summary.origin == origin else ""
         summary.count += 1

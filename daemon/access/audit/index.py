@@ -1,6 +1,6 @@
-"""The records of a voter's store in order.
+"""Keeps an ordered index of the audit records in a voter's store.
 
-Their table is never walked, so it keeps them serialised (raft/table.py), which takes a fraction of the memory.
+Their table is never iterated, so it keeps them serialised (raft/table.py), which takes a fraction of the memory.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PAGE_RECORDS = 50  # a page has more only to end with a whole transaction
 
 
 class Entry(NamedTuple):
-    """What ordering and retention need of a record."""
+    """Holds the fields of a record that ordering and retention need."""
 
     revision: int
     unix_ms: int
@@ -33,7 +33,7 @@ class Entry(NamedTuple):
 
 
 class AuditIndex:
-    """`entries` is sorted, and is replaced rather than changed except by appending."""
+    """Indexes the records in `entries`, a sorted list that is only appended to or replaced whole."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -51,7 +51,7 @@ class AuditIndex:
                 self._follow(batch)
 
     async def catch_up(self) -> None:
-        """Returns when it has all that the store has now."""
+        """Waits until the index has reached the store's current revision."""
         revision = self.store.revision
         while self._revision < revision:
             await self._followed.next.wait()
@@ -60,7 +60,7 @@ class AuditIndex:
         return bool(self.entries) and self.entries[-1].revision > revision
 
     def page(self, after_revision: int, wanted: Callable[[AuditRecord], bool]) -> AuditPage:
-        """The next records, with bounded work: it may be empty although more follow."""
+        """Returns the next records. The work is bounded, so a page may be empty although more follow."""
         page = AuditPage(revision=after_revision)
         first = bisect_right(self.entries, after_revision, key=attrgetter("revision"))
         for position in range(first, len(self.entries)):

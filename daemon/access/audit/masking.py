@@ -1,4 +1,4 @@
-"""Users' text as it may be stored in a record: bounded, and without what looks like a secret. Pure.
+"""Truncates users' text for audit records, and masks what looks like a secret. Pure.
 
 A mask covers one word at most, so that it cannot hide the commands around it.
 """
@@ -71,5 +71,5 @@ def safe_command(command: Sequence[str]) -> list[str]:
 
 
 def _is_script(before: str, argument: str) -> bool:
-    """As after `sh -c` or `bash -lc`."""
+    """Returns whether the argument is a shell script, as after `sh -c` or `bash -lc`."""
     return before.startswith("-") and before.endswith("c") and _SHELL_SYNTAX.search(argument) is not None

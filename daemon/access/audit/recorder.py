@@ -62,7 +62,7 @@ class _Waiting:
 
 
 class Recorder:
-    """A record that cannot be stored goes to the daemon's log, and waits in memory until it can."""
+    """Stores audit records. One that cannot be stored goes to the daemon's log, and waits in memory for a retry."""
 
     def __init__(self, voter: VoterContext, statvfs: Callable[[Path], os.statvfs_result]) -> None:
         self._voter = voter
@@ -77,10 +77,12 @@ class Recorder:
     def note(
         self, actor: str, action: str, *, origin: str = "", target: str = "", tenant: str = "", refused: str = ""
     ) -> None:
-        """Records what happens outside the control API, such as a login. Does not wait, and never fails.
+        """Records an action outside the control API, such as a login. Does not wait, and never fails.
 
-        `actor`: ANONYMOUS unless it is proven, since floods are bounded per actor. `origin`: empty for this host.
-        `tenant`: whose admins may read it too. `refused`: the reason, without a secret; empty where it was allowed."""
+        `actor` must be ANONYMOUS unless authenticated, since floods are bounded per actor. `origin` is empty for
+        this host. Admins of `tenant` may read the record too. `refused` is the reason, without secrets; empty if
+        allowed.
+        """
         record = new_record(actor, action, origin or self._voter.node_name(self._voter.identity.node_id), tenant)
         record.target, record.reason = safe_text(target), safe_text(refused)
         if refused:
@@ -91,7 +93,7 @@ class Recorder:
         self._enter(record)
 
     async def store(self, record: AuditRecord, wait_s_max: float) -> bool:
-        """Whether it was stored in time. A repeat that is only counted waits for the records before it."""
+        """Returns whether the record was stored in time. A folded repeat waits for the records queued before it."""
         waiting = self._enter(record)
         if waiting is None:
             return True
@@ -102,7 +104,7 @@ class Recorder:
         return False
 
     async def commit(self, records: Sequence[AuditRecord]) -> None:
-        """On the leader; harmless to repeat. Raises Refused."""
+        """Commits the records on the leader; idempotent. Raises Refused."""
 
         def plan(draft: Draft) -> None:
             for record in records:
@@ -120,7 +122,7 @@ class Recorder:
         await writer.commit(plan)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Stores queued records until cancelled."""
         try:
             while True:
                 self._added = trio.Event()

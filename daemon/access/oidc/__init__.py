@@ -1,1 +1,1 @@
-"""Logins and pipelines that prove who they are with OpenID Connect."""
+"""Authenticates people and CI pipelines with OpenID Connect."""

@@ -1,4 +1,4 @@
-"""What a token must say to be valid, and which rules it meets. Pure."""
+"""Validates a token's claims, and finds the rules that they match. Pure."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ GROUPS_SHOWN_MAX = 10
 
 @dataclass(frozen=True)
 class Platform:
-    """A CI system. Only someone with write access can start a job by one of `triggers`. Jobs for pull requests also
-    carry the repository's name and that of a branch, but may run the code of a fork."""
+    """Describes a CI system. Only someone with write access can start a job by one of `triggers`. Jobs for pull
+    requests also carry the repository's name and that of a branch, but may run the code of a fork."""
 
     issuer: str
     repository_claim: str
@@ -45,7 +45,7 @@ PLATFORMS = {
 
 
 def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> None:
-    """OpenID Connect Core, section 3.1.3.7. Raises Refused (DENIED)."""
+    """Validates the claims by OpenID Connect Core, section 3.1.3.7. Raises Refused (DENIED)."""
     issuer, subject, audiences = claims.get("iss"), claims.get("sub"), values_of(claims, "aud")
     if not isinstance(issuer, str) or issuer.rstrip("/") != provider.issuer:
         raise _denied(f"was issued by {shown(issuer)}, not by {provider.issuer}")
@@ -63,7 +63,7 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
 
 
 def values_of(claims: Claims, name: str) -> list[str]:
-    """A claim as a list of strings. A name that is no claim itself is a path: `realm_access.roles`."""
+    """Returns a claim as a list of strings. A name that is not a claim is read as a path: `realm_access.roles`."""
     value = _at(claims, name)
     items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
     flat = [each for item in items for each in (item if isinstance(item, list) else [item])]
@@ -71,7 +71,7 @@ def values_of(claims: Claims, name: str) -> list[str]:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """`*` stands for any characters but `/`, and `**` for any at all. Takes linear time for each part."""
+    """Matches a glob, in linear time per part: `*` stands for any characters but `/`, and `**` for any at all."""
     reached = {0}
     for part in re.split(r"(\*+)", pattern):
         if part.startswith("*"):
@@ -92,7 +92,7 @@ def matching_rules(provider: OidcProvider, rules: Iterable[OidcRule], claims: Cl
 
 
 def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> str:
-    """Why no rule matches. Anybody with an account at the provider may read it, so it quotes only the token."""
+    """Explains why no rule matches. Any user of the provider may read the message, so it quotes only the token."""
     name = provider.meta.name
     if (platform := PLATFORMS.get(provider.kind)) is not None:
         job = {key: value for key, value in job_of(provider, claims).items() if value}
@@ -118,7 +118,7 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
 
 
 def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
-    """By the names of a rule's fields; empty where the job has none."""
+    """Returns a CI job's attributes, keyed by the field names of a rule; a value is empty if the job has none."""
     ref, ref_type = _text(claims, "ref"), _text(claims, "ref_type")
     if provider.kind == OidcProvider.KIND_GITLAB:
         ref = _text(claims, "ref_path") or {"branch": "refs/heads/", "tag": "refs/tags/"}.get(ref_type, "refs/?/") + ref
@@ -131,7 +131,7 @@ def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
 
 
 def shown(value: object) -> str:
-    """Another party's text, fit for a message."""
+    """Quotes and truncates untrusted text for a message."""
     return repr(str(value)[:200])
 
 

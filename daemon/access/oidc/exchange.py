@@ -1,4 +1,4 @@
-"""The leader's part of logins at the join port. It is stateless, so a login survives a change of leader."""
+"""Handles OIDC logins from the join port on the leader. It is stateless, so a login survives a change of leader."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class OidcExchange:
         return self._issuers[provider.meta.id]
 
     async def _take(self, attempt: _Attempt, step: OidcStep) -> Account | None:
-        """The account that gets a certificate."""
+        """Runs one step of a login, and returns the account that gets a certificate, if any."""
         issuer, name = attempt.issuer, step.WhichOneof("step")
         if name is None or (name == "pipeline_token") != (issuer.provider.kind in PLATFORMS):
             raise Refused(f"provider {issuer.provider.meta.name} does not take this kind of login")
@@ -156,7 +156,7 @@ class OidcExchange:
         return claims
 
     async def _admit(self, attempt: _Attempt, claims: Claims, account_id: str = "") -> Account:
-        """`account_id`: the only one that may be extended."""
+        """Creates or extends the account for the claims. If `account_id` is given, that account must still exist."""
 
         def plan(draft: Draft) -> Account | Refused:
             if account_id and account_id not in draft.store.table(Account):

@@ -1,4 +1,4 @@
-"""Bounded HTTP requests to identity providers."""
+"""Sends HTTP requests to identity providers, with limits on time and size."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BODY_BYTES_MAX = 512 << 10
 
 @dataclass(frozen=True)
 class Request:
-    """A POST if it has a form. `ca_pem` is trusted instead of the host's CAs."""
+    """Describes a GET, or a POST if it has a form. `ca_pem` is trusted instead of the host's CAs."""
 
     url: str
     ca_pem: str = ""
@@ -25,10 +25,10 @@ class Request:
 
 
 class Web:
-    """Follows no redirects, and uses the proxy that the daemon's environment names."""
+    """Sends requests through the proxy that the daemon's environment names, and follows no redirects."""
 
     async def send(self, request: Request) -> tuple[int, bytes]:
-        """Status and body. Raises OSError."""
+        """Returns the status and body of the response. Raises OSError."""
         headers = {"accept": "application/json"}
         if request.authorization:
             headers["authorization"] = request.authorization

@@ -1,4 +1,4 @@
-"""The leader as a client of one identity provider: discovery, keys, and the OAuth 2.0 endpoints."""
+"""Implements the leader's client for an identity provider: discovery, keys, and the OAuth 2.0 endpoints."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SCOPES = ("profile", "email", "groups", "offline_access")  # asked for where the
 
 
 class OAuthError(Refused):
-    """An error response (RFC 6749, section 5.2); `code` is its `error`."""
+    """Reports an error response (RFC 6749, section 5.2); `code` is its `error`."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class _Discovered:
 
 
 class Issuer:
-    """For one version of a provider's settings. All methods raise Refused: UNAVAILABLE where a retry may help."""
+    """Calls a provider with one version of its settings. Methods raise Refused, UNAVAILABLE if a retry may help."""
 
     def __init__(self, provider: OidcProvider, client_secret: str, web: Web) -> None:
         self.provider = provider
@@ -104,8 +104,8 @@ class Issuer:
             await self._post("revocation_endpoint", {"token": refresh_token, "token_type_hint": "refresh_token"})
 
     async def person(self, tokens: Mapping[str, Any], wanted: list[str]) -> Claims:
-        """The claims of a token response. Userinfo is asked only where the ID token lacks one that is `wanted`, or
-        where there is none, as a refresh allows."""
+        """Returns the claims of a token response. Queries userinfo only if the ID token lacks a `wanted` claim or is
+        missing, which a refresh allows."""
         claims = await self.verify(token) if (token := _text(tokens, "id_token")) else {}
         if claims and all(values_of(claims, name) for name in wanted):
             return claims
@@ -170,7 +170,8 @@ class Issuer:
         return url
 
     async def _discovered(self, key_missed: bool = False) -> _Discovered:
-        """One caller fetches; those who can do with what is known do not wait for it."""
+        """Returns the provider's configuration and keys. One caller fetches; those that can use the cache do not
+        wait."""
         if not key_missed and (known := self._within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
             return known
         async with self._fetching:
@@ -209,7 +210,7 @@ class Issuer:
     async def _send(
         self, url: str, form: Mapping[str, str] | None = None, authorization: str = ""
     ) -> tuple[int, Mapping[str, Any]]:
-        """The answer is empty where it is no JSON object."""
+        """Returns the status and the JSON body, which is empty if it is not a JSON object."""
         issuer = self.provider.issuer
         if self._requests >= REQUESTS_AT_ONCE_MAX:
             raise Refused(f"{REQUESTS_AT_ONCE_MAX} requests are waiting for {issuer}; try again", Kind.UNAVAILABLE)
@@ -235,7 +236,7 @@ class Issuer:
 
 
 async def _signatures() -> Any:
-    """In a thread, as the first import of joserfc takes long."""
+    """Imports the signatures module in a thread, as the first import of joserfc is slow."""
     return await trio.to_thread.run_sync(importlib.import_module, "daemon.access.oidc.signatures")
 
 
@@ -245,6 +246,6 @@ def _text(answer: Mapping[str, Any], name: str) -> str:
 
 
 def _seconds(answer: Mapping[str, Any], name: str, default: int) -> int:
-    """Some providers send numbers as strings."""
+    """Reads a number of seconds, which some providers send as a string."""
     text = str(answer.get(name))
     return min(int(text), 3600) or default if text.isdecimal() and len(text) < 10 else default

@@ -1,4 +1,4 @@
-"""The link by which clients log in at a provider. It holds no secret."""
+"""Builds the link with which clients log in at a provider. It holds no secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The account of a verified token. Pure."""
+"""Creates or extends the account for a verified token. Pure."""
 
 from __future__ import annotations
 
@@ -82,7 +82,8 @@ def _grant(rule: OidcRule) -> Grant:
 
 
 def _free_name(store: Store, provider: OidcProvider, claims: Claims) -> str:
-    """Only a label. No other kind of account has an @ in its name, so nobody can take that of an operator."""
+    """Returns an unused name, which is only a label. It has an @, unlike other accounts', so it is never an
+    operator's."""
     if provider.kind == OidcProvider.KIND_LOGIN:
         names = (value for name in (provider.name_claim, *NAME_CLAIMS) for value in values_of(claims, name))
         wanted = next(names, "").partition("@")[0]

@@ -1,4 +1,4 @@
-"""Creating, changing and removing identity providers and their rules. Pure."""
+"""Creates, changes and removes identity providers and their rules. Pure."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def complete(provider: OidcProvider, cluster_id: str) -> None:
 
 
 def updated(opened: OidcProvider, given: OidcProvider, fields: Sequence[str]) -> OidcProvider:
-    """Raises Refused."""
+    """Returns a copy of `opened` with `fields` taken from `given`. Raises Refused if one cannot be changed."""
     if fixed := sorted(set(fields) - set(CHANGEABLE)):
         raise Refused(f"a provider's {fixed[0][:64]} cannot be changed; create another provider")
     after = deepcopy(opened)
@@ -100,7 +100,7 @@ def updated(opened: OidcProvider, given: OidcProvider, fields: Sequence[str]) ->
 
 
 def check_new_provider(store: Store, name: str) -> None:
-    """Raises Refused."""
+    """Raises Refused if the name is taken or there are too many providers."""
     if store.table(OidcProvider).unique("name", name) is not None:
         raise Refused(f"there is a provider {name} already; `fairway auth provider update` changes it", Kind.CONFLICT)
     if len(store.table(OidcProvider)) >= PROVIDERS_MAX:
@@ -108,7 +108,8 @@ def check_new_provider(store: Store, name: str) -> None:
 
 
 def plan_remove_provider(draft: Draft, name: str) -> list[str]:
-    """Its accounts go with it, except the revoked: they keep their holders out if the issuer is added again."""
+    """Deletes a provider, its rules and its accounts, and returns the accounts' names. Revoked accounts stay, to
+    keep their holders out if the issuer is added again."""
     provider = find_provider(draft.store, name)
     draft.delete(provider)
     for rule in rules_of(draft.store, provider):
@@ -121,7 +122,7 @@ def plan_remove_provider(draft: Draft, name: str) -> list[str]:
 
 
 def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
-    """Raises Refused."""
+    """Validates and creates a rule. Raises Refused."""
     store = draft.store
     provider = find_provider(store, rule.provider)
     if not _RULE_NAME.fullmatch(rule.meta.name):
@@ -141,7 +142,7 @@ def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
 
 
 def plan_remove_rule(draft: Draft, name: str) -> list[str]:
-    """Takes its grant from all accounts. Raises Refused (NOT_FOUND)."""
+    """Deletes a rule and its grant from all accounts, and returns their names. Raises Refused (NOT_FOUND)."""
     rule = draft.store.table(OidcRule).unique("name", name)
     if rule is None:
         raise Refused(f"there is no rule {name[:64]!r}; `fairway auth rule ls` lists them", Kind.NOT_FOUND)
@@ -157,7 +158,7 @@ def rule_ids(account: Account) -> set[str]:
 
 
 def without_rules(account: Account, ids: Collection[str], now_unix_ms: int) -> Account:
-    """An account that no rule admits any more expires, whatever else an admin has granted to it."""
+    """Returns a copy without these rules' grants. With no rule left it expires, whatever an admin has granted it."""
     after = deepcopy(account)
     del after.grants[:]
     after.grants.extend(grant for grant in account.grants if grant.rule_id not in ids)
@@ -192,7 +193,7 @@ def _pipeline_problem(rule: OidcRule) -> str:
 
 
 def _certificates(text: str) -> str:
-    """Only the certificates: a bundle may have comments, or a private key by mistake."""
+    """Returns only the certificates of a PEM bundle, which may have comments, or a private key by mistake."""
     try:
         found = x509.load_pem_x509_certificates(text.encode())
     except ValueError:

@@ -39,7 +39,7 @@ def signing_keys(key_set: Any) -> list[jwk.Key]:
 
 
 def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | None:
-    """None where none of the keys signed it. Raises Refused (DENIED) for what is no acceptable token."""
+    """Returns the claims, or None if none of the keys signed the token. Raises Refused (DENIED) for a bad token."""
     if len(token) > TOKEN_BYTES_MAX:
         raise Refused(f"the token is larger than {TOKEN_BYTES_MAX >> 10} KiB", Kind.DENIED)
     try:

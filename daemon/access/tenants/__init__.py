@@ -1,1 +1,1 @@
-"""Creating, adopting, changing and removing tenants. daemon/access/ enforces what they are granted."""
+"""Creates, adopts, changes and removes tenants. daemon/access/ enforces what they are granted."""

@@ -1,4 +1,4 @@
-"""Isolating a tenant that has apps already: it is granted what they use, so that none of them stops. Pure."""
+"""Isolates a tenant that already has apps, and grants it what they use so that none of them stops. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from spec.words import plural
 
 
 def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
-    """Changes `tenant` in place, and tells what changes for it."""
+    """Adds grants to `tenant` in place, and yields messages about what changes for it."""
     name, held = tenant.meta.name, Holdings(store, tenant.meta.name)
     services, volumes = held.all(objects.Service), held.all(objects.Volume)
     specs = [service.spec for service in services]
@@ -78,7 +78,7 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 
 
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
-    """For what its services have now by permissions that will no longer count for them. They are for admins only."""
+    """Returns admin-only permissions to replace those that the tenant's services use but would lose by isolation."""
     held, permissions, nodes = Holdings(store, tenant.meta.name), permissions_of(store), list(store.table(objects.Node))
     running = [(each.app, each.meta.name, each.spec) for each in held.all(objects.Service)]
     running += [(each.app, each.service, spec_of(each)) for each in held.all(objects.Task) if alive(each)]

@@ -1,4 +1,4 @@
-"""What a tenant cannot be granted because another has it, and what else an admin should know of a grant. Pure.
+"""Refuses grants that overlap another tenant's, and warns admins about other effects of a grant. Pure.
 
 Only admins of the cluster read these messages, so they name the other tenant.
 """
@@ -26,7 +26,7 @@ Overlap = Callable[[str, str], bool]
 
 
 def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant) -> None:
-    """Of what is new in `after`. Raises Refused (CONFLICT)."""
+    """Raises Refused (CONFLICT) if a grant that is new in `after` overlaps what another tenant has or uses."""
     name = after.meta.name
     services = [each for each in store.table(objects.Service) if each.meta.tenant != name]
     for word, field, overlap, in_use in _EXCLUSIVE:
@@ -81,7 +81,7 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 
 
 def hosts_for(store: Store, tenant: objects.Tenant) -> list[objects.Node]:
-    """Those that take its tasks, also before the leader has noted the pools in the nodes."""
+    """Returns the hosts that accept the tenant's tasks, even before the leader has recorded the pools in the nodes."""
     own = constraints.parse_all(tenant.host_constraints)
     others = [each for each in other_isolated_tenants(store, tenant.meta.name) if each.exclusive_hosts]
     reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(each.host_constraints) for each in others]
@@ -97,7 +97,7 @@ def _ports_overlap(one: str, other: str) -> bool:
     return port_range(one)[0] in port_range(other)
 
 
-# In words, as a field of Tenant, whether the first begins within the second, and what a service uses of it.
+# Each row: name in messages, field of Tenant, test whether one value begins within another, values a service uses.
 _EXCLUSIVE: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Iterable[str]]], ...] = (
     ("domain", "domains", is_within, lambda spec: (host for route in spec.http.routes for host in hosts_of(route))),
     (

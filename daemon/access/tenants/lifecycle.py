@@ -1,4 +1,4 @@
-"""`fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused."""
+"""Implements `fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ NAMES_SHOWN_MAX = 10
 
 
 def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> SetTenantReply:
-    """A tenant that exists and is not isolated is adopted."""
+    """Creates an isolated tenant, or adopts an existing one that is not isolated."""
     store = draft.store
     name, table = request.name, store.table(objects.Tenant)
     if problem := app_name_problem(name):
@@ -126,7 +126,7 @@ def _with_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
 
 
 def _move_grants(draft: Draft, tenant: objects.Tenant) -> None:
-    """From `backup_targets` to the targets, which store them. Changes the tenant in place."""
+    """Moves the grants from `tenant.backup_targets` to the targets, which store them. Changes the tenant in place."""
     plan_grants(draft, tenant, tenant.backup_targets)
     del tenant.backup_targets[:]
 
@@ -136,7 +136,7 @@ def _require_level(draft: Draft, request: SetTenantRequest) -> None:
 
 
 def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
-    """Only the fields of the table: a request cannot name the others."""
+    """Applies the request to the tenant in place. It can change only the fields in `SETTINGS`."""
     if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
         raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
     for field in SETTINGS.fields:
@@ -160,7 +160,7 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
 
 
 def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
-    """In their stored spelling, whichever client sent them."""
+    """Returns the entries of a list field in their stored spelling, whichever client sent them."""
     read, findings = objects.Tenant(), Findings()
     field.kind.fill(list(getattr(tenant, field.target)), read, field.target, At(findings)[field.key])
     if findings.problems:
@@ -189,7 +189,7 @@ def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption
 
 
 def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[TenantView]:
-    """Of one tenant, or of all that `store` shows."""
+    """Returns the view of the named tenant or, without a name, of all that `store` shows."""
     tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
     if without_usage:
         return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
@@ -209,7 +209,7 @@ def _view(held: Holdings, tenant: objects.Tenant, strictness: Strictness) -> Ten
 
 
 def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
-    """With all that names it, so that a later tenant of the same name inherits nothing."""
+    """Deletes a tenant and all that refers to it, so that a later tenant of the same name inherits nothing."""
     store = draft.store
     if find_tenant(store, name).meta.name == DEFAULT_TENANT:
         raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
@@ -265,7 +265,8 @@ def _still_there(held: Holdings, name: str) -> Iterator[str]:
 
 
 def _policies_of_others(store: Store, name: str) -> Iterator[str]:
-    """They would let a later tenant of this name in, and taking a peer out of a rule can widen it."""
+    """Yields a problem for each policy of another tenant that names this one. It would admit a later tenant of this
+    name, and removing a peer from a rule can widen the rule."""
     owners: list[tuple[str, Any, Any]] = [("policy", each, each) for each in store.table(objects.Policy)]
     owners += [("the policy of service", each, each.spec.policy) for each in store.table(objects.Service)]
     for word, owner, policy in owners:

@@ -1,4 +1,4 @@
-"""The memory limit of a new tenant: a default in strict clusters, and a warning where it has none. Pure."""
+"""Gives a new tenant a default memory limit in strict clusters, and warns if it has none. Pure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from spec.tenants import STRICT_MEMORY_BYTES_MIN, STRICT_TASK_MEMORY_BYTES
 
 
 def limit_memory(store: Store, tenant: objects.Tenant, cleared: Container[str], has_services: bool) -> list[str]:
-    """Sets the limits in place, and returns what the admin is to be told.
+    """Sets the limits in place, and returns messages for the admin.
 
     `cleared` names the settings that the admin has chosen, even as `none`. A tenant that has services gets no
-    default, since their next deploy could run out of memory."""
+    default, since their next deploy could run out of memory.
+    """
     name, quota, notes = tenant.meta.name, tenant.quota, []
     if not has_services and any(cluster.strict for cluster in store.table(objects.Cluster)):
         chosen = []

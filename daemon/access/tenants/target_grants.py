@@ -1,7 +1,7 @@
-"""Which tenants may use a backup target. Pure.
+"""Manages which tenants may use a backup target. Pure.
 
-The grants are stored only in `BackupTarget.tenants`, so they go with the target. `Tenant.backup_targets` has them in
-requests and replies.
+The grants are stored only in `BackupTarget.tenants`, so they are deleted with the target. `Tenant.backup_targets`
+carries them in requests and replies.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ def usable_targets(store: Store, tenant: str) -> list[str]:
 
 
 def named_targets(store: Store, tenant: str) -> list[str]:
-    """Those that name the tenant, and so stay usable when it becomes isolated."""
+    """Returns the targets that name the tenant, and so stay usable when it becomes isolated."""
     return sorted(each.meta.name for each in whole(store).table(BackupTarget) if tenant in each.tenants)
 
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
-    """Changes the target in place. Whoever may use it still may."""
+    """Grants the target to these tenants, in place. Its current users keep their access."""
     everybody = [NOT_ISOLATED] if level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
     target.tenants[:] = sorted({*(target.tenants or everybody), *tenants} - {NOBODY})
 
@@ -57,7 +57,7 @@ def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
 
 
 def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
-    """A warning, if the tenant has volumes that name this target, which it may no longer use."""
+    """Yields a warning if the tenant has volumes that name this target, which it may no longer use."""
     volumes = (each for each in whole(store).table(Volume) if each.backup.target == target)
     if names := sorted(name_in_cluster(each) for each in volumes if tenant_of(each) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
@@ -67,7 +67,7 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
 
 
 def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterator[str]:
-    """For tenants that are given the target. restic has neither keys nor quotas for a part of a repository."""
+    """Warns about isolated tenants that share the target: restic has no keys or quotas for part of a repository."""
     users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
     for name in sorted(each.meta.name for each in tenants if each.isolated and users - {each.meta.name}):
         yield (

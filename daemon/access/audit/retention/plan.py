@@ -1,4 +1,4 @@
-"""Which records are deleted, so that the log stays within its age and size. Pure."""
+"""Chooses the records to delete, so that the audit log stays within its age and size limits. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from spec.audit import AGE_MS_DEFAULT, BYTES_DEFAULT
 
 FILL_AFTER_TRIM = 0.9  # of the size, so that a full log is not trimmed for every record
 
-# Tenants share the room. Within a tenant, allowed calls share it with the others, and then the actors.
+# The space is shared equally among tenants, then between allowed and other calls, then among actors.
 _SHARES: Sequence[Callable[[Entry], Hashable]] = (attrgetter("tenant"), attrgetter("allowed"), attrgetter("actor"))
 
 
@@ -25,7 +25,8 @@ def retention_of(store: Store) -> AuditRetention:
 
 
 def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> list[Entry]:
-    """`entries`: oldest first. Whoever has more than an equal share loses their oldest, and nobody else loses any."""
+    """Returns the entries to delete, of `entries` sorted oldest first. Beyond those that have expired, only owners
+    with more than an equal share lose any: their oldest."""
     expired = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
     recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
     if _size(recent) <= bytes_max:
