@@ -237,7 +237,7 @@ class Sessions:
 
     def _require_leadership(self) -> None:
         if self._over:
-            raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
+            raise Refused("this leader's term is over", Kind.UNAVAILABLE)
 
     def _require_level(self, node_id: str, first: HostReport) -> None:
         """Raises Refused if the host's build is below the cluster's feature level: it would misread its assignments."""

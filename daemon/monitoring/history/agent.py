@@ -78,10 +78,10 @@ class HistoryAgent:
                     break
             self._kept_until = kept_until
 
-    async def _send(self, host_volumes: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
+    async def _send(self, replica: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Sends until the replica host is up to date, and returns the tick at which its summary ends."""
         first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
-        kept_until = self._kept_until.get(host_volumes.meta.id, -1)
+        kept_until = self._kept_until.get(replica.meta.id, -1)
         for _ in range(SENDS_MAX):
             request = history.KeepSummaryRequest(follows_tick=kept_until)
             if kept_until >= 0:
@@ -92,7 +92,7 @@ class HistoryAgent:
                     extracts[span] = await self._archive.with_own(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
             # Get the stub only now: a channel may be closed during any wait.
-            stub = self._peers.host(host_volumes.meta.id, host_volumes.address, host_volumes.api_port)
+            stub = self._peers.host(replica.meta.id, replica.address, replica.api_port)
             reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
             kept_until = reply.until_tick
         return kept_until

@@ -95,7 +95,7 @@ class _Gathering:
         return (
             self._gave
             | self.silent.keys()
-            | {host_volumes for each in self._keepers.values() for _, host_volumes in each}
+            | {replica for each in self._keepers.values() for _, replica in each}
         )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
@@ -116,8 +116,8 @@ class _Gathering:
         async def one(node_id: str) -> None:
             request = history.ReadHostHistoryRequest(summary_of=node_id)
             request.MergeFrom(self._request)
-            for until_tick, host_volumes in sorted(self._keepers[node_id], reverse=True):
-                if not await self._fetch(host_volumes, node_id, request):
+            for until_tick, replica in sorted(self._keepers[node_id], reverse=True):
+                if not await self._fetch(replica, node_id, request):
                     if node_id in self.silent:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
                     return

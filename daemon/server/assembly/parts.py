@@ -10,7 +10,7 @@ import trio
 
 from daemon.access.audit.index import AuditIndex
 from daemon.access.audit.recorder import Recorder
-from daemon.access.exchange import RegionController
+from daemon.access.exchange import Exchange
 from daemon.access.revocation_cache import RevocationCache
 from daemon.agent.agent import Agent
 from daemon.agent.disconnected import secret_cache
@@ -46,7 +46,7 @@ from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.log import EventLog
 from daemon.network.ingress.agent import ProxyAgent
 from daemon.network.ingress.secret_server import secret_sources
-from daemon.network.regions.controller import RegionController as RegionExchange
+from daemon.network.regions.controller import RegionController
 from daemon.network.regions.links import Links
 from daemon.network.sites.agent import TunnelAgent
 from daemon.node.config.sections import Config
@@ -86,7 +86,7 @@ class VoterParts:
     event_archive: EventArchive
     audit_index: AuditIndex
     audit: Recorder
-    regions: RegionExchange
+    regions: RegionController
     pulls: ImagePulls
     backups: ScheduledBackups
 
@@ -113,7 +113,7 @@ class Parts:
         self.metrics = Registry()
         self.events = EventLog()
         self.revocations = RevocationCache(config.host.state_folder, identity.cluster_id, view)
-        self.exchanges: dict[str, RegionController] = {}  # of all features, for the join port
+        self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()
@@ -229,7 +229,7 @@ class Parts:
             EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # removed when the host leaves
             AuditIndex(voter.store),
             Recorder(voter, statvfs),
-            RegionExchange(voter, Links(voter, self.machine.sockets)),
+            RegionController(voter, Links(voter, self.machine.sockets)),
             ImagePulls(voter, self.runtime.images, intake, self.images.changed),
             ScheduledBackups(self.config.backup, voter.member, self.identity, self.file_archives, clock.unix_ms),
         )

@@ -28,11 +28,11 @@ EVERY_MS = 5_000
 
 def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[objects.Node]:
     """Returns the hosts under pressure for long enough, longest first; none if over half of all hosts are unhealthy."""
-    is_under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
-    if 2 * len(is_under_pressure) > len(nodes):
+    under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
+    if 2 * len(under_pressure) > len(nodes):
         return []
     found = []
-    for node in is_under_pressure:
+    for node in under_pressure:
         since_unix_ms = left_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
             found.append((since_unix_ms, node.meta.name, node))
