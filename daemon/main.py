@@ -56,7 +56,7 @@ def main() -> int:
     if arguments.clean:
         return _clean(config)
     interpreter.tune()
-    memory.share_heaps()
+    memory.limit_arenas()
     failure = ""
     try:
         grpc_trio.run(_run, config)
@@ -85,7 +85,7 @@ async def _run(config: configuration.Config) -> None:
             gc.freeze()
             notify("READY=1")
             nursery.start_soon(watchdog.feed, daemon.consensus_stalled_s)
-            nursery.start_soon(memory.give_back)
+            nursery.start_soon(memory.trim_periodically)
             async for _ in signals:
                 logging.getLogger(__name__).info("stopping; containers go on running")
                 notify("STOPPING=1")

@@ -26,7 +26,7 @@ from daemon.monitoring.events.log import EventLog
 from daemon.monitoring.summaries.tallies import Tallies
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import id_of
-from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.access import AccessContext, Gate
 from daemon.node.rpc.server import unix_server
 from daemon.node.rpc.service import CONTROL, Method, service_handler
 from daemon.server.api.control.accounts import ControlAccounts
@@ -161,7 +161,7 @@ async def _serve(folder: Path) -> None:
         task_ids = await _populate(store)
         await archive.gaps()  # waits for the file
         handler = service_handler(CONTROL, _handlers(store, archive, audit), grpc_trio.Portal(nursery))
-        async with unix_server(folder / SOCKET, Gate(lambda: Standing(None, lambda _: None)), [handler], []):
+        async with unix_server(folder / SOCKET, Gate(lambda: AccessContext(None, lambda _: None)), [handler], []):
             print("ready", flush=True)
             while True:
                 await trio.sleep(0.1)

@@ -85,7 +85,7 @@ def new_account(name: str, kind: Account.Kind.ValueType, grants: Iterable[Grant]
     return Account(meta=meta, kind=kind, grants=grants, expires_unix_ms=expires_unix_ms)
 
 
-def check_room(store: Store, kind: Account.Kind.ValueType) -> None:
+def check_account_limit(store: Store, kind: Account.Kind.ValueType) -> None:
     if sum(account.kind == kind for account in store.table(Account)) >= ACCOUNTS_PER_KIND_MAX:
         raise Refused(
             f"there are {ACCOUNTS_PER_KIND_MAX} accounts of this kind already; remove some with `fairway auth rm`",
@@ -139,7 +139,7 @@ def plan_create(
     check_grant(store, grant)
     _plan_free_name(draft, request, revocation_key)
     if not draft.change_count:
-        check_room(store, request.kind)
+        check_account_limit(store, request.kind)
     account = new_account(
         request.name, request.kind, [grant], request.valid_ms and draft.now_unix_ms + request.valid_ms
     )
@@ -214,17 +214,17 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
     same = next((each for each in account.grants if _scope(each) == _scope(grant)), None)
     warnings = []
     if request.remove:
-        _take_back(account, same, grant)
+        _remove_grant(account, same, grant)
     else:
         state = state_of(account, draft.now_unix_ms)
         if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _BY_OIDC):
             raise Refused(f"{actor_of(account)} is {state.value}; create it again", Kind.NOT_POSSIBLE)
-        warnings = _give(draft.store, account, same, grant)
+        warnings = _add_grant(draft.store, account, same, grant)
     draft.update(account)
     return api.AccountReply(account=public(account), warnings=warnings)
 
 
-def _give(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
+def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
     if same is None and len(account.grants) >= GRANTS_MAX:
         raise Refused(f"an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
     if same is None:
@@ -236,7 +236,7 @@ def _give(store: Store, account: Account, same: Grant | None, grant: Grant) -> l
     return warnings + grant_warnings(store, grant)
 
 
-def _take_back(account: Account, same: Grant | None, grant: Grant) -> None:
+def _remove_grant(account: Account, same: Grant | None, grant: Grant) -> None:
     where = scope_text(grant.tenant[:64], grant.app[:64])
     if same is None or grant.role not in (0, same.role):
         by_rule = any(each.rule_id and (each.tenant, each.app) == (grant.tenant, grant.app) for each in account.grants)
@@ -289,7 +289,9 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
 
 def plan_prune(draft: Draft) -> None:
     """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
-    old: list[Account | Revocation] = [each for each in draft.store.table(Account) if _is_over(each, draft.now_unix_ms)]
+    old: list[Account | Revocation] = [
+        each for each in draft.store.table(Account) if _is_prunable(each, draft.now_unix_ms)
+    ]
     old += [
         each
         for each in draft.store.table(Revocation)
@@ -299,7 +301,7 @@ def plan_prune(draft: Draft) -> None:
         draft.delete(each)
 
 
-def _is_over(account: Account, now_unix_ms: int) -> bool:
+def _is_prunable(account: Account, now_unix_ms: int) -> bool:
     by_admin = any(not grant.rule_id for grant in account.grants)
     if account.kind == Account.KIND_OPERATOR or (account.kind in _BY_OIDC and (account.revoked_unix_ms or by_admin)):
         return False  # the next login must find it

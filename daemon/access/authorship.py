@@ -9,7 +9,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 
-def sign_revisions(builder: TransactionBuilder, store: Store, actor: str) -> None:
+def set_revision_actor(builder: TransactionBuilder, store: Store, actor: str) -> None:
     """Sets the actor of each service version that `builder` creates, for `service history`."""
     for change in builder.changes(store.get, ("services",)):
         before, after = cast(Service | None, change.before), cast(Service | None, change.after)

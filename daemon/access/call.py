@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Any, Protocol, TypeVar
 
 from daemon.access.admission import Access, admit
-from daemon.access.authorship import sign_revisions
+from daemon.access.authorship import set_revision_actor
 from daemon.access.privileged_services import check_entry
 from daemon.access.rate_limits import Meter
 from daemon.access.rights import rights_of
@@ -84,7 +84,7 @@ class Call(VoterContext):
             return self.store  # a follower has caught up before it took the call
         return await super().current_store()
 
-    def entering(self, task: objects.Task, debug: bool = False) -> objects.Task:
+    def require_entry(self, task: objects.Task, debug: bool = False) -> objects.Task:
         """Returns the task if the caller may run something in it or read from it. Raises Refused."""
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
@@ -123,7 +123,7 @@ class Call(VoterContext):
     def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
         """Runs a plan for the writer, with the rights that the caller has at this moment."""
         builder, value = self._checked(plan, draft)
-        sign_revisions(builder, draft.store, self.actor)
+        set_revision_actor(builder, draft.store, self.actor)
         return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
     def _checked(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:

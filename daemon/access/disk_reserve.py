@@ -20,7 +20,7 @@ REQUEST_BYTES_MAX = 32 << 10
 
 
 @contextlib.asynccontextmanager
-async def sparing_reserve(
+async def guard_disk_reserve(
     statvfs: Callable[[Path], os.statvfs_result], call: Call, request: Any
 ) -> AsyncIterator[None]:
     """Refuses a large change while the leader's disk is full; registered in `Feature.around_calls`."""

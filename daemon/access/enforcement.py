@@ -26,7 +26,7 @@ ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
 CONFIRM_S_MAX = 1.0
 POLL_INTERVAL_S = 0.25
 
-OUT_OF_TOUCH = (
+LEADER_UNREACHABLE = (
     "this host has lost touch with the cluster's leader and cannot check your rights; try again, or use another voter"
 )
 
@@ -56,10 +56,10 @@ class Enforcement:
         self._memory.check(peer)
         if call.caller.has_account and (call.method.is_stream or not self._is_admin(peer)):
             with trio.move_on_after(2 * CONFIRM_S_MAX):
-                await self._confirm(0 if _may_be_too_new(call) else ADMITTING_STALE_S_MAX)
+                await self._confirm(0 if _may_lack_grant(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
                 may_pass_on = call.method.rule.runs is not Runs.ANY_VOTER
-                raise NotLeading(OUT_OF_TOUCH) if may_pass_on else Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
+                raise NotLeading(LEADER_UNREACHABLE) if may_pass_on else Refused(LEADER_UNREACHABLE, Kind.UNAVAILABLE)
         if not call.method.is_stream:
             yield  # the writer checks the rights again for each change
             return
@@ -73,7 +73,7 @@ class Enforcement:
         finally:
             del self._streams[stream]
         if stream.scope.cancelled_caught:
-            raise stream.refusal or Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
+            raise stream.refusal or Refused(LEADER_UNREACHABLE, Kind.UNAVAILABLE)
 
     async def run(self) -> None:
         while True:
@@ -124,7 +124,7 @@ class Enforcement:
         stream.rights = rights
 
 
-def _may_be_too_new(call: Call) -> bool:
+def _may_lack_grant(call: Call) -> bool:
     """Returns whether this follower would refuse the call, perhaps only because it lacks a new account or grant."""
     if call.leadership.current is None:
         try:

@@ -19,7 +19,7 @@ from daemon.node.identity import keys
 from daemon.node.identity.authority import cluster_of, open_for_clients
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
 from daemon.node.identity.identity import Identity
-from daemon.node.join_port.limits import Tally
+from daemon.node.join_port.limits import AttemptLimiter
 from daemon.state.draft import Draft
 from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
 from proto.accounts_pb2 import Account
@@ -77,11 +77,11 @@ class AccountExchange:
     def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
         self._voter = voter
         self._memory = memory
-        self._exchanges = Tally(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)
+        self._exchanges = AttemptLimiter(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
         key, voter = requested_key(request), self._voter
-        account = _proven(await voter.current_store(), request, key, clock.unix_ms())
+        account = _authenticate(await voter.current_store(), request, key, clock.unix_ms())
         self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
         now_ms = trio.current_time() * 1000
         if self._exchanges.wait_ms(account.meta.id, now_ms):
@@ -91,7 +91,7 @@ class AccountExchange:
         if account.invitation_expires_unix_ms:
 
             def plan(draft: Draft) -> None:
-                accepted = deepcopy(_proven(draft.store, request, key, draft.now_unix_ms))
+                accepted = deepcopy(_authenticate(draft.store, request, key, draft.now_unix_ms))
                 accepted.public_key_sha256, accepted.invitation_expires_unix_ms = keys.public_key_sha256(key), 0
                 draft.update(accepted)
 
@@ -100,7 +100,7 @@ class AccountExchange:
         return ExchangeReply(credential=credential(voter.store, voter.identity, account, key, clock.unix_ms()))
 
 
-def _proven(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
+def _authenticate(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
     """Returns the account whose secret the request proves. Raises Refused (DENIED), revealing nothing to others."""
     account = store.get(Account, request.account.account_id) or Account()
     secret = tickets.mask(request.account.masked_secret, account.secret_sha256, request.certificate_request_pem)

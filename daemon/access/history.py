@@ -35,7 +35,7 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
     return bool(tenant) and access.reaches(tenant) and _covers(store, access, tenant, record.app, record.unix_ms)
 
 
-def filed_under(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[str, str]:
+def record_owner(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[str, str]:
     """Returns the actor and the tenant of a call's record, even for a revoked caller. The tenant is never one in
     which the caller has no grant, so that nobody writes into another tenant's log."""
     peer = caller.peer

@@ -19,13 +19,13 @@ from daemon.state.permissions import (
     CAPABILITY,
     DELEGATED_SCOPE,
     LIMITED,
-    Ask,
-    Asker,
-    asks,
+    HostAccess,
+    Requester,
     permissions_of,
     permitted_as,
-    reachable_asks,
+    reachable_access,
     refused_on,
+    required_access,
 )
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import Strictness, deployed_to, isolated_tenant, name_in_cluster
@@ -39,7 +39,7 @@ from spec.volumes.backup_recipes import has_dump
 from spec.words import names_text
 
 NAMES_SHOWN_MAX = 10
-Lack = tuple[Ask, Asker]
+Requirement = tuple[HostAccess, Requester]
 
 
 def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
@@ -54,7 +54,7 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
     for before, after in services:
         known = before if isinstance(before, objects.Service) else None
         if known is None or _what_runs(known) != _what_runs(after):
-            lacking = _lacking(store, after, apps[after.app])
+            lacking = _missing_permissions(store, after, apps[after.app])
             _refuse(
                 rights, f"change what {after.app}/{after.meta.name} runs", [*lacking, *_addresses(store, known, after)]
             )
@@ -62,7 +62,7 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
         if isinstance(volume := change.after, objects.Volume) and _begins_load(change.before, volume):
             for service, _ in users_of(Draft(store, 0, str), volume):
                 if has_dump(service.spec.backup):
-                    lacking = _lacking(store, service, deployed_specs(store, _asker(service)))
+                    lacking = _missing_permissions(store, service, deployed_specs(store, _asker(service)))
                     _refuse(rights, f"load a dump into {service.app}/{service.meta.name}", lacking)
 
 
@@ -76,18 +76,18 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
     """Raises Refused unless the caller may enter the task by exec, cp, port-forward or a debug container."""
     if rights.is_admin:
         return
-    asker = replace(Asker.of(task), scope=DELEGATED_SCOPE)
+    asker = replace(Requester.of(task), scope=DELEGATED_SCOPE)
     tasks = store.table(objects.Task).by("app", (asker.tenant, asker.app))
     owner = store.get(objects.Task, task.shares_with)
     beside = [each for each in tasks if each.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
     specs = {each.service: spec_of(each) for each in filter(None, (*beside, owner, task))}
-    powers = list(_powers(store, asker, spec_of(task), specs))
+    powers = list(_requirements(store, asker, spec_of(task), specs))
     if (
         debug
         and not spec_of(task).container.privileged
         and any(each.container.host_processes for each in specs.values())
     ):
-        powers.append((Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
+        powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
     node, permissions = store.get(objects.Node, task.node_id) or objects.Node(), permissions_of(store)
     lacking = [(ask, who) for ask, who in powers if refused_on(node, [ask], who, permissions)]
     _refuse(rights, f"enter {task.app}/{task.meta.name}", lacking)
@@ -107,7 +107,9 @@ def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
         )
         if blocked := [each for each in services if _needs_permission(store, each)]:
             found.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
-        if closed := [each for each in services if _lacking(store, each, deployed_specs(store, _asker(each)))]:
+        if closed := [
+            each for each in services if _missing_permissions(store, each, deployed_specs(store, _asker(each)))
+        ]:
             found.append(
                 f"only admins of the cluster can change or enter {_names(closed)}, which may use more of the host than "
                 f"other tasks; `fairway allow ... --tenant {name}` opens a service to the others"
@@ -121,13 +123,13 @@ def _names(services: Sequence[objects.Service]) -> str:
 
 
 def _needs_permission(store: Store, service: objects.Service) -> bool:
-    asker = Asker(service.meta.tenant, service.app, service.meta.name, strict=True)
-    asked = [ask for ask in asks(service.spec.container) if ask.kind in LIMITED]
+    asker = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
+    asked = [ask for ask in required_access(service.spec.container) if ask.kind in LIMITED]
     return all(refused_on(node, asked, asker, permissions_of(store)) for node in store.table(objects.Node))
 
 
-def _asker(service: objects.Service) -> Asker:
-    return Asker(service.meta.tenant, service.app, permitted_as(service.meta.name, service.spec), DELEGATED_SCOPE)
+def _asker(service: objects.Service) -> Requester:
+    return Requester(service.meta.tenant, service.app, permitted_as(service.meta.name, service.spec), DELEGATED_SCOPE)
 
 
 def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
@@ -137,47 +139,47 @@ def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
     return service.image_digest, spec
 
 
-def _powers(store: Store, asker: Asker, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Lack]:
+def _requirements(store: Store, asker: Requester, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Requirement]:
     """Yields the permissions that a service needs, and those of services that share its processes (/proc/PID/root)."""
     for ask in (
-        *reachable_asks(spec.container),
+        *reachable_access(spec.container),
         *implied_asks(store, isolated_tenant(store, asker.tenant), spec, specs),
     ):
         yield ask, asker
     owners = {asker.service, spec.container.sharing.processes} - {""}
     for name, other in sorted(specs.items()):
         if name != asker.service and (name in owners or other.container.sharing.processes in owners):
-            for ask in reachable_asks(other.container):
+            for ask in reachable_access(other.container):
                 yield replace(ask, why=f"by way of {name}"), replace(asker, service=permitted_as(name, other))
 
 
-def _lacking(store: Store, service: objects.Service, specs: Specs) -> list[Lack]:
+def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
     """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
     asker, spec = _asker(service), service.spec
-    powers = list(_powers(store, asker, spec, specs))
+    powers = list(_requirements(store, asker, spec, specs))
     if not powers:
         return []
     permissions, needed = permissions_of(store), constraints.parse_all(spec.constraints)
-    placed_as = replace(Asker.deploying(store, asker.tenant, asker.app, asker.service), strict=False)
+    placed_as = replace(Requester.deploying(store, asker.tenant, asker.app, asker.service), strict=False)
     nodes = [
         node
         for node in store.table(objects.Node)
         if constraints.misfit(needed, asker.tenant, node) is None
-        and not refused_on(node, asks(spec.container), placed_as, permissions)
+        and not refused_on(node, required_access(spec.container), placed_as, permissions)
     ] or [objects.Node()]
     return [(ask, who) for ask, who in powers if any(refused_on(node, [ask], who, permissions) for node in nodes)]
 
 
-def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Lack]:
+def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Requirement]:
     """Returns the new floating addresses that lack a permission. Isolated tenants need a grant instead."""
     if isolated_tenant(store, after.meta.tenant) is not None:
         return []
     had, asker = before.spec.floating_addresses if before is not None else (), _asker(after)
-    asked = [Ask(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
+    asked = [HostAccess(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
     return [(ask, asker) for ask in refused_on(objects.Node(), asked, asker, permissions_of(store))]
 
 
-def _refuse(rights: Rights, what: str, lacking: Sequence[Lack]) -> None:
+def _refuse(rights: Rights, what: str, lacking: Sequence[Requirement]) -> None:
     if lacking:
         lines = [
             f"{rights.actor} may not {what}, since that would let them:",

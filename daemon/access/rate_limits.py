@@ -42,7 +42,7 @@ BYTES_PER_CALL = 10 << 10
 RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are forwarded unread
 
 LIMITED = "rate limit"  # code of a refusal for too many streams
-_OF_IMAGES = ("LoadImage", "PullImage", "CheckImages")
+_IMAGE_METHODS = ("LoadImage", "PullImage", "CheckImages")
 
 
 @dataclass
@@ -155,7 +155,7 @@ class Limits:
             except Refused:
                 await trio.sleep(REFUSAL_PAUSE_S)
                 raise
-            if method.descriptor.name in _OF_IMAGES:
+            if method.descriptor.name in _IMAGE_METHODS:
                 await meter.pay(IMAGE_COST)
             elif method.rule.changes and method.rule.runs is Runs.LEADER:
                 for budget in budgets:

@@ -62,7 +62,7 @@ def is_of_operator(revocation: Revocation) -> bool:
     return revocation.meta.name.startswith(f"{PeerKind.OPERATOR.value}/")
 
 
-def plan_return(draft: Draft, returned: Iterable[Revocation], trusted: bool, key: bytes) -> list[str]:
+def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trusted: bool, key: bytes) -> list[str]:
     """Restores revocations that a host sent back, and returns the actors that are revoked again. `trusted` skips the
     proof, for a voter, which could revoke anybody anyway."""
     actors = []

@@ -48,16 +48,16 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
 
 def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
     if isinstance(after, objects.Service):
-        name, problems = f"service {after.app}/{after.meta.name}", _of_service
+        name, problems = f"service {after.app}/{after.meta.name}", _service_problems
     elif isinstance(after, objects.Volume):
-        name, problems = f"volume {full_name(after)}", _of_volume
+        name, problems = f"volume {full_name(after)}", _volume_problems
     else:
         return
     known = set(problems(tenant, before)) if before is not None else ()
     yield from (f"{name} {each}" for each in problems(tenant, after) if each not in known)
 
 
-def _of_service(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
+def _service_problems(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
     name, spec = tenant.meta.name, service.spec
     if (priority := spec.precedence.priority) > max(tenant.priority_max, 0):
         hint = grant_hint(name, "max-priority", priority)
@@ -68,7 +68,7 @@ def _of_service(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
         yield f"has a stop_grace_period of {grace}, which would hold up a drain; {hint}"
 
 
-def _of_volume(tenant: objects.Tenant, volume: Any, /) -> Iterator[str]:
+def _volume_problems(tenant: objects.Tenant, volume: Any, /) -> Iterator[str]:
     for storage in (volume.storage, volume.conversion.storage):
         for what, option, value in _needed_grants(tenant, storage):
             hint = grant_hint(tenant.meta.name, option, value)

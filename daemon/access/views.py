@@ -8,7 +8,7 @@ from typing import Any
 from daemon.access import images
 from daemon.access.admission import Access
 from daemon.access.redaction import for_tenants, without_values
-from daemon.state.services import called
+from daemon.state.services import external_name
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
@@ -77,5 +77,5 @@ def use_name(stored: Any) -> str:
     if isinstance(stored, objects.TaskFile):
         return f"{'secret' if stored.kind == objects.FILE_KIND_SECRET else 'config'}/{stored.meta.name}"
     if isinstance(stored, objects.Volume | objects.Network):
-        return f"{'volume' if isinstance(stored, objects.Volume) else 'network'}/{called(stored)}"
+        return f"{'volume' if isinstance(stored, objects.Volume) else 'network'}/{external_name(stored)}"
     return ""

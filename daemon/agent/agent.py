@@ -101,8 +101,8 @@ class Agent:
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again
-        self._saved_counts = False
-        self._told_s = trio.current_time()  # when a leader last sent state
+        self._trusts_saved_view = False
+        self._state_received_s = trio.current_time()  # when a leader last sent state
         self._withdrawals = Withdrawals()
         self._withdrawals_changed = Signal()
         self._unsaved = trio.Event()
@@ -147,11 +147,11 @@ class Agent:
         """Raises ConnectionAbortedError for the state of a deposed leader that has not noticed yet. That cannot last
         long, so after `OLDER_REFUSED_S` an older revision is accepted."""
         now_s = trio.current_time()
-        if state.complete and state.revision < self.view.revision and now_s < self._told_s + OLDER_REFUSED_S:
+        if state.complete and state.revision < self.view.revision and now_s < self._state_received_s + OLDER_REFUSED_S:
             raise ConnectionAbortedError(
                 f"the leader stands at revision {state.revision}, and another one was at {self.view.revision}"
             )
-        self._told_s = now_s
+        self._state_received_s = now_s
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
         """See SessionHost."""
@@ -214,9 +214,9 @@ class Agent:
         """Returns the runners of the running tasks."""
         return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
 
-    def unended(self) -> dict[str, TaskRunner] | None:
+    def unfinished_runners(self) -> dict[str, TaskRunner] | None:
         """Returns the runners of the tasks that may still run, by id, or None until this host knows them."""
-        if not (self._containers_known and (self.view.complete or self._saved_counts)):
+        if not (self._containers_known and (self.view.complete or self._trusts_saved_view)):
             return None
         return {task_id: each for task_id, each in self._runners.items() if each.status.state not in ENDED}
 
@@ -273,7 +273,7 @@ class Agent:
             self._view_changed(ALL_KINDS)
             # The saved view may be a second old; it is used only if no leader answers within this time.
             await trio.sleep(LEADER_WAIT_S_MAX)
-            self._saved_counts = True
+            self._trusts_saved_view = True
             self._reconcile()
 
     async def stop_all(self) -> None:
@@ -309,7 +309,7 @@ class Agent:
         """Ensures a runner for every task of the view and every orphaned container. Never blocks."""
         if not self._containers_known or self._nursery is None or self._leaving:
             return
-        if not self.view.complete and not self._saved_counts:
+        if not self.view.complete and not self._trusts_saved_view:
             return
         wanted = {task.meta.id: task for task in self.view.tasks}
         for task_id, task in wanted.items():
@@ -328,7 +328,7 @@ class Agent:
                 if log_ids.task_of(container_id) in self._runners:
                     continue  # an init task's
                 logger.warning("removing container %s: the cluster knows no such task", container_id)
-                self._start_runner(_unclaimed(container_id))
+                self._start_runner(_orphan_task(container_id))
 
     def _start_runner(self, task: objects.Task) -> None:
         assert self._host is not None and self._nursery is not None
@@ -423,7 +423,7 @@ class Agent:
             await trio.sleep(SAVE_INTERVAL_S)
 
 
-def _unclaimed(container_id: str) -> objects.Task:
+def _orphan_task(container_id: str) -> objects.Task:
     task = objects.Task(desired=objects.DESIRED_STATE_STOPPED, desired_message="not known to the cluster")
     task.meta.id = task.meta.name = container_id
     task.status.state = objects.TASK_STATE_RUNNING

@@ -42,20 +42,20 @@ class ConditionAgent:
         self._answered_s: float | None = None  # when containerd was last all right
         self._written_s = float("-inf")
         self._errors: dict[Path, str] = {}
-        self._looked = threading.Event()
-        self._looked.set()
-        self._said: list[NodeCondition] = []
+        self._check_done = threading.Event()
+        self._check_done.set()
+        self._reported: list[NodeCondition] = []
         self._clean = False
 
     async def run(self) -> None:
         """Polls until cancelled."""
         while True:
-            await self.look()
+            await self.poll()
             await beat.sleep(beat.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Polls once. A check that hangs is reported, and no other is started until it returns."""
-        if not self._looked.is_set():
+        if not self._check_done.is_set():
             return
         now_s, error = trio.current_time(), self._containerd_error()
         if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
@@ -63,7 +63,7 @@ class ConditionAgent:
         write = now_s - self._written_s >= WRITTEN_EVERY_S
         systems: list[FileSystem] | None = None
         with trio.move_on_after(POLL_INTERVAL_S_MAX):
-            self._looked.clear()
+            self._check_done.clear()
             systems = await trio.to_thread.run_sync(self._file_systems, write, abandon_on_cancel=True)
         if systems is None:
             systems = [FileSystem("a folder of fairwayd", error="it does not answer")]
@@ -75,18 +75,18 @@ class ConditionAgent:
             containerd_error=error,
             containerd_silent_s=now_s - self._answered_s,
         )
-        conditions = conditions_of(readings, {each.kind for each in self._said})
+        conditions = conditions_of(readings, {each.kind for each in self._reported})
         for each in conditions:
-            if each not in self._said:
+            if each not in self._reported:
                 logger.warning("%s: %s", each.kind, each.message)
-        self._said, self._clean = conditions, is_clean(readings)
+        self._reported, self._clean = conditions, is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 
     def _file_systems(self, write: bool) -> list[FileSystem]:
         try:
             return [self._file_system(folder, where, write) for folder, where in self._folders if folder.is_dir()]
         finally:
-            self._looked.set()
+            self._check_done.set()
 
     def _file_system(self, folder: Path, where: str, write: bool) -> FileSystem:
         where = f"{where} ({folder})"
@@ -107,11 +107,11 @@ class ClockWatch:
 
     def __init__(self, reports: Reports) -> None:
         self._reports = reports
-        self._said: list[NodeCondition] = []
+        self._reported: list[NodeCondition] = []
 
     def answered(self, took_s: float, leader_unix_ms: int, now_unix_ms: int) -> None:
         """Records a time that the leader's clock showed within the last `took_s` seconds; 0 means it sent none."""
         if leader_unix_ms:
             half_ms = took_s * 500
-            self._said = clock_condition(now_unix_ms - half_ms - leader_unix_ms, half_ms, bool(self._said))
-            self._reports.conditions(CLOCK_SOURCE, self._said)
+            self._reported = clock_condition(now_unix_ms - half_ms - leader_unix_ms, half_ms, bool(self._reported))
+            self._reports.conditions(CLOCK_SOURCE, self._reported)

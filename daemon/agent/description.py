@@ -15,7 +15,7 @@ from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
 LACKING_INTERVAL_S = 1.0
-LISTENERS_REST_S = 3.0  # between polls triggered by listeners: some programs open ports constantly
+LISTENERS_PAUSE_S = 3.0  # between polls triggered by listeners: some programs open ports constantly
 FIRST_ANSWER_S_MAX = 3.0  # for containerd, before the host is described without it
 
 
@@ -26,7 +26,7 @@ class DescriptionAgent:
         self._network = network
         self._listeners = system.listeners()
         self._reports = reports
-        self._told: frozenset[Listener] = frozenset()
+        self._known_listeners: frozenset[Listener] = frozenset()
         self._addresses: list[str] = []
 
     async def run(self) -> None:
@@ -42,8 +42,8 @@ class DescriptionAgent:
         async with trio.open_nursery() as nursery:
 
             async def listeners() -> None:
-                await trio.sleep(LISTENERS_REST_S)
-                await self._network.wait_listeners(self._told)
+                await trio.sleep(LISTENERS_PAUSE_S)
+                await self._network.wait_listeners(self._known_listeners)
                 nursery.cancel_scope.cancel()
 
             async def addresses() -> None:
@@ -69,8 +69,8 @@ class DescriptionAgent:
 
     def _describe(self, missing: list[str]) -> objects.NodeDescription:
         lacks = self._system.containers_lack()
-        desired, self._told = self._network.desired, self._network.listeners
-        seen = self._told or self._listeners.look()  # a script may deploy before the network's first poll
+        desired, self._known_listeners = self._network.desired, self._network.listeners
+        seen = self._known_listeners or self._listeners.scan()  # a script may deploy before the network's first poll
         listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
         description = self._system.describe()
         description.containerd_version = self._runtime.version

@@ -27,16 +27,16 @@ class DeviceAgent:
         self._folders = folders
         self._shared = frozenset(shared)
         self._reports = reports
-        self._said: list[str] = []
+        self._logged_problems: list[str] = []
         self._has_any = False  # specifications, valid or not
 
     async def run(self) -> None:
         """Polls until cancelled."""
         while True:
-            await self.look()
+            await self.poll()
             await beat.sleep(POLL_INTERVAL_S if self._has_any else beat.IDLE_INTERVAL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Polls once, leaving out devices whose device files are missing. On failure, the last report stands."""
         try:
             devices, problems = await trio.to_thread.run_sync(self._poll)
@@ -44,15 +44,15 @@ class DeviceAgent:
             logger.exception("the host's devices cannot be looked at")
             return
         self._has_any = bool(devices or problems)
-        if problems != self._said:
-            self._said = problems
+        if problems != self._logged_problems:
+            self._logged_problems = problems
             for problem in problems:
                 logger.warning("devices: %s", problem)
         self._reports.devices(devices)
         self._reports.conditions(CONDITION, conditions(problems))
 
     def _poll(self) -> tuple[list[objects.HostDevice], list[str]]:
-        registry = self._folders.look()
+        registry = self._folders.poll()
         problems, there = list(registry.problems), []
         for device in registry.devices.values():
             missing = missing_node(device)

@@ -19,7 +19,7 @@ from runtime.runtime import Runtime
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 60.0
-REST_S = 1.0  # tasks are forgotten many at a time
+PAUSE_S = 1.0  # tasks are forgotten many at a time
 
 
 class LogAgent:
@@ -43,7 +43,7 @@ class LogAgent:
                 await self._remove_forgotten()
             except (RuntimeFailure, OSError) as error:
                 logger.warning("logs of tasks that are forgotten cannot be removed: %s", error)
-            await trio.sleep(REST_S)
+            await trio.sleep(PAUSE_S)
             with trio.move_on_after(POLL_INTERVAL_S):
                 await self._wake.wait()
 

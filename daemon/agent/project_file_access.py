@@ -16,13 +16,13 @@ from proto.formats.shipped_files import is_project_files
 from raft.store import Store
 
 
-def votes(node: objects.Node | None) -> bool:
+def is_voter(node: objects.Node | None) -> bool:
     return node is not None and node.role == objects.NODE_ROLE_VOTER
 
 
 def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
     """Returns whether a host may read these files, according to a voter's store."""
-    if votes(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
+    if is_voter(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
         return True
     tasks = store.table(objects.Task).by("node", node_id)
     return any(manifest_digest in project_file_digests(spec_of(task).container) for task in tasks if not gone(task))
@@ -31,14 +31,14 @@ def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
 def sources(nodes: Iterable[objects.Node], own_id: str) -> list[objects.Node]:
     """Returns the hosts that serve project files to this one, and this host itself."""
     known = list(nodes)
-    if any(votes(node) for node in known if node.meta.id == own_id):
+    if any(is_voter(node) for node in known if node.meta.id == own_id):
         return known
-    return [node for node in known if votes(node) or node.meta.id == own_id]
+    return [node for node in known if is_voter(node) or node.meta.id == own_id]
 
 
 def kept_by_others(image: objects.Image, nodes: Iterable[objects.Node], own_id: str) -> bool:
     """Returns whether the cluster needs no copy on this host: it is a worker, and a voter holds the files."""
     if not is_project_files(image.meta.name):
         return False
-    voters = {node.meta.id for node in nodes if votes(node)}
+    voters = {node.meta.id for node in nodes if is_voter(node)}
     return own_id not in voters and not voters.isdisjoint(image.node_ids)

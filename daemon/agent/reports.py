@@ -60,7 +60,7 @@ class Reports:
         self._written_unsent = False
         self._faults: dict[str, dict[str, str]] = {}
         self._faults_unsent = False
-        self._news = trio.Event()
+        self._has_unsent = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
         """Notes a task's status; `gone`: nothing of it is left here."""
@@ -68,7 +68,7 @@ class Reports:
         report.status.reported_unix_ms = now_unix_ms
         self._tasks[task_id] = report
         self._unsent.add(task_id)
-        self._news.set()
+        self._has_unsent.set()
 
     def forget_task(self, task_id: str) -> None:
         """Drops the status of a task that the cluster no longer knows."""
@@ -79,13 +79,13 @@ class Reports:
         """Notes which images are held."""
         if digests != self._images:
             self._images, self._images_unsent = digests, True
-            self._news.set()
+            self._has_unsent.set()
 
     def storage(self, storage: HostStorage) -> None:
         """Notes the pools and CSI drivers of the host; they go with its description."""
         if storage != self._storage:
             self._storage, self._description_unsent = storage, True
-            self._news.set()
+            self._has_unsent.set()
 
     def volume(self, report: VolumeReport) -> None:
         """Notes the full status of one of this host's volumes or copies."""
@@ -93,7 +93,7 @@ class Reports:
         if report != known:
             known.CopyFrom(report)
             self._claims_unsent.add(report.volume_id)
-            self._news.set()
+            self._has_unsent.set()
 
     def forget_volume(self, volume_id: str) -> None:
         self._claims.pop(volume_id, None)
@@ -105,19 +105,19 @@ class Reports:
         changed = {each.volume_id for each in finds if each != before.get(each.volume_id)}
         self._finds_unsent = self._finds_unsent & self._finds.keys() | changed
         if changed:
-            self._news.set()
+            self._has_unsent.set()
 
     def volumes_discarded(self, ids: list[str]) -> None:
         """Notes the volumes whose data was deleted here at the cluster's request."""
         if ids != self._volumes_discarded:
             self._volumes_discarded, self._volumes_unsent = ids, True
-            self._news.set()
+            self._has_unsent.set()
 
     def volumes_unchanged(self, ids: list[str]) -> None:
         """Notes the volumes that still hold only their initial data."""
         if ids != self._volumes_unchanged:
             self._volumes_unchanged, self._unchanged_unsent = ids, True
-            self._news.set()
+            self._has_unsent.set()
 
     def description(self, description: objects.NodeDescription) -> None:
         """Notes the host's description."""
@@ -125,7 +125,7 @@ class Reports:
             description.metrics_port.CopyFrom(self._metrics_port)
         if description != self._description:
             self._description, self._description_unsent = description, True
-            self._news.set()
+            self._has_unsent.set()
 
     def metrics_port(self, port: MetricsPort) -> None:
         """Notes that the host serves metrics."""
@@ -138,13 +138,13 @@ class Reports:
         if life != self._life:
             self._life.CopyFrom(life)
             self._life_unsent = True
-            self._news.set()
+            self._has_unsent.set()
 
     def devices(self, devices: list[objects.HostDevice]) -> None:
         """Notes the CDI devices of the host; they go with its description."""
         if devices != self._devices:
             self._devices, self._description_unsent = devices, True
-            self._news.set()
+            self._has_unsent.set()
 
     def conditions(self, source: str, conditions: list[objects.NodeCondition]) -> None:
         """Replaces the conditions that `source`, a part of the daemon, reports. An empty list clears them."""
@@ -156,19 +156,19 @@ class Reports:
         """Notes the problems that only this host can see."""
         if symptoms != self._symptoms:
             self._symptoms, self._symptoms_unsent = symptoms, True
-            self._news.set()
+            self._has_unsent.set()
 
     def faults(self, planner: str, errors: Mapping[str, str]) -> None:
         """Notes all objects that a planner cannot handle, by id. Call it before you report the revision."""
         if errors != self._faults.get(planner, {}):
             self._faults[planner], self._faults_unsent = dict(errors), True
-            self._news.set()
+            self._has_unsent.set()
 
     def written(self, written: WrittenBytes) -> None:
         """Notes what tenants keep here outside sized volumes."""
         if written != self._written:
             self._written, self._written_unsent = written, True
-            self._news.set()
+            self._has_unsent.set()
 
     def loads(self, loads: list[TaskLoad]) -> None:
         """Notes how busy tasks are; goes with the next report, which is never later than a heartbeat."""
@@ -177,16 +177,16 @@ class Reports:
     def repeat_conditions(self) -> None:
         """Resends all conditions, because the leader ignores those about paths to hosts that are down at the time."""
         self._conditions_unsent = True
-        self._news.set()
+        self._has_unsent.set()
 
     def encryption(self, report: EncryptionReport, lacking: str) -> None:
         """Notes this host's WireGuard keys. A `lacking` message names a missing feature, which blocks new tasks."""
         if report != self._encryption:
             self._encryption, self._encryption_unsent = report, True
-            self._news.set()
+            self._has_unsent.set()
         if lacking != self._lacking:
             self._lacking, self._description_unsent = lacking, True
-            self._news.set()
+            self._has_unsent.set()
 
     def network(self, revision: int) -> None:
         """Notes the revision that the balancers and DNS have applied."""
@@ -206,11 +206,11 @@ class Reports:
         stands, confirmed = self.network_revision, self._confirmed_revision
         if stands < confirmed or confirmed < min(stands, revision):
             self._confirmed_revision = stands
-            self._news.set()
+            self._has_unsent.set()
 
     async def wait(self) -> None:
         """Returns when there is something to send."""
-        await self._news.wait()
+        await self._has_unsent.wait()
 
     def first(self, address: str) -> HostReport:
         """Returns the full report that starts a session."""
@@ -299,4 +299,4 @@ class Reports:
         self._finds_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
         self._volumes_unsent = self._unchanged_unsent = self._life_unsent = self._symptoms_unsent = False
-        self._news = trio.Event()
+        self._has_unsent = trio.Event()

@@ -15,7 +15,7 @@ from daemon.agent.task_failure import TaskFailure
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.view import HostView
 from daemon.node.rpc.peers import Peers
-from daemon.state.files import words_of
+from daemon.state.files import format_file_mount
 from proto import objects_pb2 as objects
 from proto.host_pb2 import FileContent, ReadTaskFilesReply, ReadTaskFilesRequest
 from proto.process.grpc_trio import call
@@ -26,7 +26,7 @@ from storage.memory_files import MemoryFiles, write_file
 FETCH_S_MAX = 20.0
 ASK_S_MAX = 3.0
 RETRY_S = 0.2
-MODE_USUAL = 0o444
+MODE_DEFAULT = 0o444
 # Errors that a retry, with this voter or another, would not fix.
 FINAL = (grpc.StatusCode.NOT_FOUND,)
 
@@ -63,7 +63,7 @@ class SecretAgent:
         self._sweep()
         mounts = []
         for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
-            name, mode = f"file-{number}", mount.mode or MODE_USUAL
+            name, mode = f"file-{number}", mount.mode or MODE_DEFAULT
             if mount.kind == objects.FILE_KIND_SECRET:
                 path = self._memory.write(task.meta.id, name, content, mount.uid, mount.gid, mode)
             else:
@@ -108,7 +108,7 @@ class SecretAgent:
                             raise TaskFailure(refused.message) from refused
                         problem = refused.message or problem
                 await trio.sleep(RETRY_S)
-        raise TaskFailure(f"{words_of(task.spec.container.files[0])} is not available: {problem}")
+        raise TaskFailure(f"{format_file_mount(task.spec.container.files[0])} is not available: {problem}")
 
     async def _ask_self(self, task_id: str) -> ReadTaskFilesReply:
         if self._own is None:

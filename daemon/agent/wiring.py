@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from daemon.access.disk_reserve import sparing_reserve
+from daemon.access.disk_reserve import guard_disk_reserve
 from daemon.agent.conditions import ConditionAgent
 from daemon.agent.description import DescriptionAgent
 from daemon.agent.devices import DeviceAgent
@@ -35,7 +35,7 @@ def description(parts: Parts) -> Iterator[Feature]:
     devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
 
     async def find_devices(task_status: trio.TaskStatus[None]) -> None:
-        await devices.look()  # before the host is described: it would be one without devices for a while
+        await devices.poll()  # before the host is described: it would be one without devices for a while
         task_status.started()
 
     yield Feature(
@@ -99,11 +99,11 @@ def disk_guard(parts: Parts) -> Iterator[Feature]:
         WriteLocations(parts.config, view, parts.runtime, parts.volumes),
         machine.disk_meter(parts.runtime.groups),
     )
-    guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unended, parts.reports)
+    guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
     yield Feature(side_loops={"disk guard": guard.run}, followers=[guard.changed])
     if (voter := parts.voter) is not None:
         yield Feature(
             leader_loops=lambda _: [accounting_loop(voter)],
-            around_calls=[partial(sparing_reserve, machine.system.statvfs)],
+            around_calls=[partial(guard_disk_reserve, machine.system.statvfs)],
         )

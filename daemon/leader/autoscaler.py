@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.orchestration.services.autoscale import (
     STABILISATION_MS_DEFAULT,
-    Asked,
     History,
+    Recommendation,
+    apply_decision,
     ask,
-    changed,
     decide,
 )
-from daemon.leader.orchestration.services.autoscale_loads import Load, Smoothed, loads_of
+from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, loads_of
 from daemon.leader.writer import Writer
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -23,7 +23,7 @@ from raft.store import Store
 
 FRESH_S_MAX = 30.0  # older loads count as not known
 CHANGES_MAX = 500  # services in one transaction
-Asking = dict[str, tuple[Asked, list[Load]]]  # by service
+Recommendations = dict[str, tuple[Recommendation, list[Load]]]  # by service
 
 
 class Autoscaler:
@@ -37,13 +37,13 @@ class Autoscaler:
         self._writer = writer
         self._loads = loads
         self._clock = clock
-        self._smoothed = Smoothed()
+        self._smoothed = LoadSmoother()
         self._histories: dict[str, History] = {}
 
     async def work(self) -> None:
         """Evaluates every autoscaled service once."""
         store = self._writer.store
-        if not store.table(objects.Service).where(scaled):
+        if not store.table(objects.Service).where(is_autoscaled):
             self._histories.clear()
             return
         now_ms = int(self._clock() * 1000)
@@ -52,7 +52,7 @@ class Autoscaler:
         await self._writer.commit(lambda draft: plan_autoscale(draft, asking, self._histories, now_ms, self.boundary))
 
 
-def scaled(service: objects.Service) -> bool:
+def is_autoscaled(service: objects.Service) -> bool:
     return service.spec.HasField("autoscale") and not service.removing
 
 
@@ -62,9 +62,9 @@ def recommend(
     histories: dict[str, History],
     now_ms: int,
     boundary: FaultBoundary = NO_BOUNDARY,
-) -> Asking:
+) -> Recommendations:
     """Returns the task count that each service's load calls for, and records it in `histories`."""
-    asking: Asking = {}
+    asking: Recommendations = {}
 
     def measure(service: objects.Service) -> None:
         found = loads_of(service, store.table(objects.Task).by("service", service.meta.id), loads)
@@ -75,7 +75,7 @@ def recommend(
         history.note(now_ms, service.spec.replicas if asked.tasks is None else asked.tasks, keep_ms)
         asking[service.meta.id] = (asked, found)
 
-    for service in store.table(objects.Service).where(scaled):
+    for service in store.table(objects.Service).where(is_autoscaled):
         boundary.run(service.meta.id, measure, service)
     for gone in histories.keys() - asking.keys():
         del histories[gone]
@@ -83,15 +83,21 @@ def recommend(
 
 
 def plan_autoscale(
-    draft: Draft, asking: Asking, histories: Mapping[str, History], now_ms: int, boundary: FaultBoundary = NO_BOUNDARY
+    draft: Draft,
+    asking: Recommendations,
+    histories: Mapping[str, History],
+    now_ms: int,
+    boundary: FaultBoundary = NO_BOUNDARY,
 ) -> None:
     """Updates the services whose task count or autoscaling status has changed. Pure. `now_ms` is on the monotonic
     clock of the histories."""
     for service_id, (asked, found) in sorted(asking.items()):
         service = draft.store.get(objects.Service, service_id)
-        if service is None or not scaled(service) or draft.change_count >= CHANGES_MAX:
+        if service is None or not is_autoscaled(service) or draft.change_count >= CHANGES_MAX:
             continue
         decision = boundary.run(service_id, decide, service, asked, histories[service_id], now_ms)
-        after = boundary.run(service_id, changed, service, decision, found, draft.now_unix_ms) if decision else None
+        after = (
+            boundary.run(service_id, apply_decision, service, decision, found, draft.now_unix_ms) if decision else None
+        )
         if after is not None:
             draft.update(after)

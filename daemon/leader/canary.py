@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from daemon.leader.load_weights.controller import Loads
-from daemon.leader.orchestration.services.autoscale_loads import Smoothed
+from daemon.leader.orchestration.services.autoscale_loads import LoadSmoother
 from daemon.leader.orchestration.services.canary import CanaryVerdict, evaluate_canary
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
-from daemon.state.services import is_checked
+from daemon.state.services import has_active_canary_check
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary, RoundFaultBoundary
@@ -28,34 +28,34 @@ class CanaryHistory:
     """Tracks each canary's verdict. It is in memory only, so a new leader waits again before it rolls back."""
 
     boundary: FaultBoundary = NO_BOUNDARY
-    looks: dict[tuple[str, int], CanaryVerdict] = field(default_factory=dict)  # by service and generation
+    verdicts: dict[tuple[str, int], CanaryVerdict] = field(default_factory=dict)  # by service and generation
     bad_since_ms: dict[tuple[str, int], int] = field(default_factory=dict)
 
-    def look(self, store: Store, loads: Mapping[str, TaskLoad], now_ms: int) -> None:
+    def evaluate(self, store: Store, loads: Mapping[str, TaskLoad], now_ms: int) -> None:
         """Evaluates every canary and records its verdict."""
-        self.looks = {}
-        for service in store.table(objects.Service).where(is_checked):
+        self.verdicts = {}
+        for service in store.table(objects.Service).where(has_active_canary_check):
             tasks = store.table(objects.Task).by("service", service.meta.id)
             if (found := self.boundary.run(service.meta.id, evaluate_canary, service, tasks, loads)) is not None:
-                self.looks[service.meta.id, service.generation] = found
-        bad = [key for key, look in self.looks.items() if look.state == objects.CHECK_STATE_BAD]
+                self.verdicts[service.meta.id, service.generation] = found
+        bad = [key for key, look in self.verdicts.items() if look.state == objects.CHECK_STATE_BAD]
         self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
 
     def plan(self, draft: Draft, now_ms: int) -> None:
         """Stores changed verdicts and rolls back canaries that stayed bad. Does not modify this object."""
-        for (service_id, generation), look in sorted(self.looks.items()):
+        for (service_id, generation), look in sorted(self.verdicts.items()):
             service = draft.store.get(objects.Service, service_id)
-            if service is None or service.generation != generation or not is_checked(service):
+            if service is None or service.generation != generation or not has_active_canary_check(service):
                 continue
             since_ms = self.bad_since_ms.get((service_id, generation))
             if since_ms is not None and now_ms - since_ms >= BAD_MS_MAX:
-                self.boundary.run(service_id, _go_back, draft, service, look.message)
+                self.boundary.run(service_id, _roll_back, draft, service, look.message)
             elif look.state != service.rollout.check_state or not service.rollout.check_message:
                 after = draft.edit(service)
                 after.rollout.check_state, after.rollout.check_message = look.state, look.message
 
 
-def _go_back(draft: Draft, service: objects.Service, words: str) -> None:
+def _roll_back(draft: Draft, service: objects.Service, words: str) -> None:
     """Rolls back to the previous revision, or fails the rollout if that is refused."""
     try:
         revision = find_revision(service)
@@ -78,15 +78,15 @@ class CanaryController:
         self._writer = writer
         self._loads = loads
         self._clock = clock
-        self._smoothed = Smoothed()
-        self._judge = CanaryHistory(self.boundary)
+        self._smoothed = LoadSmoother()
+        self._history = CanaryHistory(self.boundary)
 
     async def work(self) -> None:
         """Checks every canary once."""
-        if not self._writer.store.table(objects.Service).where(is_checked):
-            self._judge = CanaryHistory(self.boundary)
+        if not self._writer.store.table(objects.Service).where(has_active_canary_check):
+            self._history = CanaryHistory(self.boundary)
             return
         now_ms = int(self._clock() * 1000)
         loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
-        self._judge.look(self._writer.store, loads, now_ms)
-        await self._writer.commit(lambda draft: self._judge.plan(draft, now_ms))
+        self._history.evaluate(self._writer.store, loads, now_ms)
+        await self._writer.commit(lambda draft: self._history.plan(draft, now_ms))

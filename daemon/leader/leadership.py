@@ -13,7 +13,7 @@ from functools import partial
 
 import trio
 
-from daemon.leader.autoscaler import Autoscaler, scaled
+from daemon.leader.autoscaler import Autoscaler, is_autoscaled
 from daemon.leader.canary import CanaryController
 from daemon.leader.clock_jumps.controller import ClockJumpController
 from daemon.leader.encryption.plan import is_settled, plan_encryption
@@ -37,7 +37,7 @@ from daemon.node.clock import TICK_S, ProcessClock
 from daemon.node.config.sections import TimingConfig
 from daemon.node.ids import new_id
 from daemon.state.imports import concerns_imports, plan_import_addresses
-from daemon.state.services import is_checked
+from daemon.state.services import has_active_canary_check
 from proto.nodes_pb2 import Overload
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
@@ -128,9 +128,9 @@ class Leadership:
         """Returns at the next change of who leads, as far as this host knows."""
         await self._changed.next.wait()
 
-    def answer_pulse(self, data: bytes) -> bytes | None:
+    def answer_heartbeat(self, data: bytes) -> bytes | None:
         """Forwards a heartbeat datagram to `Sessions`. Returns None if this host is not the leader."""
-        return self.current.sessions.answer_pulse(data) if self.current is not None else None
+        return self.current.sessions.answer_heartbeat(data) if self.current is not None else None
 
     async def hand_over(self, to: str = "") -> str:
         """Transfers the leadership to voter `to`, or else tries the voters in order of their log's lag. Returns the
@@ -294,8 +294,16 @@ class Leadership:
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
             Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed), boundary=weighing),
-            Loop("autoscaling", 2, autoscaler.work, needed=any_of(Service, scaled), boundary=autoscaler.boundary),
-            Loop("canaries", 2, canaries.work, needed=any_of(Service, is_checked), boundary=canaries.boundary),
+            Loop(
+                "autoscaling", 2, autoscaler.work, needed=any_of(Service, is_autoscaled), boundary=autoscaler.boundary
+            ),
+            Loop(
+                "canaries",
+                2,
+                canaries.work,
+                needed=any_of(Service, has_active_canary_check),
+                boundary=canaries.boundary,
+            ),
             Loop(
                 "rebalancing",
                 10,

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from daemon.leader.writer import Writer
-from daemon.node.host.conditions import left_since_unix_ms
+from daemon.node.host.conditions import evicting_since_unix_ms
 from daemon.state.draft import Draft
-from daemon.state.migration import wanted_at_all
+from daemon.state.migration import is_rebalancing_enabled
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import RoundFaultBoundary
 
@@ -27,7 +27,7 @@ SHARE_MAX = 0.05  # of the time, spent on looking for moves
 
 
 def is_under_pressure(node: objects.Node) -> bool:
-    return left_since_unix_ms(node) is not None
+    return evicting_since_unix_ms(node) is not None
 
 
 class Rebalancer:
@@ -52,14 +52,14 @@ class Rebalancer:
 
     async def work(self) -> float | None:
         """Searches for one move. Returns the seconds until the next poll, or None if rebalancing is off."""
-        if not any(wanted_at_all(cluster) for cluster in self._writer.store.table(objects.Cluster)):
+        if not any(is_rebalancing_enabled(cluster) for cluster in self._writer.store.table(objects.Cluster)):
             self._round = None
             self.boundary.reset()
             return None
         began_s = trio.current_time()
-        again_unix_ms = await self._poll()
+        next_poll_unix_ms = await self._poll()
         took_s = trio.current_time() - began_s
-        pause_s = (again_unix_ms - self._now_unix_ms()) / 1000
+        pause_s = (next_poll_unix_ms - self._now_unix_ms()) / 1000
         return min(max(POLL_INTERVAL_S, pause_s, took_s / SHARE_MAX), POLL_INTERVAL_S_MAX)
 
     async def _poll(self) -> int:
@@ -73,4 +73,4 @@ class Rebalancer:
 
         look = await self._writer.commit(plan_now)
         self._round = look.round
-        return look.again_unix_ms
+        return look.next_poll_unix_ms

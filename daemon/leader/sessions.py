@@ -22,7 +22,7 @@ from daemon.leader.reports.plan import plan_reports
 from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc import heartbeats
-from daemon.node.rpc.errors import removal
+from daemon.node.rpc.errors import removed_refusal
 from daemon.node.rpc.service import Receive, Send
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
@@ -55,14 +55,14 @@ class Session:
     instruction_count: int = 0  # sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
     pulse_number: int = 0  # of the last accepted heartbeat datagram
-    sent_at_pulse: tuple[int, int] = (0, 0)  # reports and instructions, by that time
+    sent_at_heartbeat: tuple[int, int] = (0, 0)  # reports and instructions, by that time
 
     def notify(self) -> None:
         self.outbox.notify()
 
 
 @dataclass(frozen=True)
-class Reported:
+class QueuedReport:
     """Holds a report that waits to be committed."""
 
     session: Session
@@ -86,7 +86,7 @@ class Sessions:
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
         self.too_old: dict[str, str] = {}  # node id -> why its build is refused
         self._over = False
-        self._reports_in, self._reports_out = trio.open_memory_channel[Reported](REPORTS_WAITING_MAX)
+        self._reports_in, self._reports_out = trio.open_memory_channel[QueuedReport](REPORTS_WAITING_MAX)
 
     @property
     def _store(self) -> Store:
@@ -126,29 +126,29 @@ class Sessions:
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_instructions, session, send)
-                    await self._hear(session, first, receive)
+                    await self._receive_reports(session, first, receive)
                     nursery.cancel_scope.cancel()
             finally:
                 self._outboxes.drop(session.outbox)
                 if self._sessions.get(node_id) is session:
                     del self._sessions[node_id]
 
-    def answer_pulse(self, data: bytes) -> bytes | None:
+    def answer_heartbeat(self, data: bytes) -> bytes | None:
         """Answers a heartbeat datagram, or ignores it and returns None unless host and leader have each received all
         that the other sent. With a lengthened heartbeat, all that was sent by the previous datagram is enough,
         because a busy leader's streams lag."""
         session = self._sessions.get(heartbeats.sender_of(data))
-        pulse = heartbeats.read_pulse(session.pulse_key, data) if session is not None else None
+        pulse = heartbeats.read_heartbeat(session.pulse_key, data) if session is not None else None
         if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
             return None
         node_id = session.node_id
         received = session.received_sequence, pulse.instruction_count
         sent = pulse.report_sequence, session.instruction_count
-        in_step = received == sent and not session.outbox.has_news()
-        moves = received[0] >= session.sent_at_pulse[0] and received[1] >= session.sent_at_pulse[1]
+        in_step = received == sent and not session.outbox.is_due()
+        moves = received[0] >= session.sent_at_heartbeat[0] and received[1] >= session.sent_at_heartbeat[1]
         if not in_step and not (moves and self.heartbeats_s.get(node_id)):
             return None
-        session.pulse_number, session.sent_at_pulse = pulse.number, sent
+        session.pulse_number, session.sent_at_heartbeat = pulse.number, sent
         self.last_heard_s[node_id] = self._clock()
         revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
@@ -163,7 +163,7 @@ class Sessions:
     def require_member(self, node_id: str) -> None:
         """Raises Refused where the cluster does not know the node any more."""
         if self._store.get(objects.Node, node_id) is None:
-            raise removal()
+            raise removed_refusal()
 
     def end(self, node_id: str) -> None:
         """Ends a host's session, for instance because it was removed."""
@@ -208,7 +208,7 @@ class Sessions:
         nodes = (self._store.get(objects.Node, each) for each in self._sessions.keys() - self.confirmed(revision))
         return any(node is not None and node.state == objects.NODE_STATE_READY for node in nodes)
 
-    async def _hear(self, session: Session, first: HostReport, receive: Receive) -> None:
+    async def _receive_reports(self, session: Session, first: HostReport, receive: Receive) -> None:
         report: HostReport | None = first
         while report is not None:
             self.last_heard_s[session.node_id] = self._clock()
@@ -227,9 +227,9 @@ class Sessions:
             if report.network_revision != self._outboxes.reported(session.node_id):
                 session.confirming_sequence = report.sequence
             self._outboxes.confirm(session.node_id, report.network_revision)
-            if _says_something(report):
+            if _needs_commit(report):
                 session.committing += 1
-                await self._reports_in.send(Reported(session, report))
+                await self._reports_in.send(QueuedReport(session, report))
             else:
                 session.acknowledged_sequence = max(session.acknowledged_sequence, report.sequence)
                 session.notify()
@@ -237,7 +237,7 @@ class Sessions:
 
     def _require_leadership(self) -> None:
         if self._over:
-            raise Refused("this leader's term is over", Kind.UNAVAILABLE)
+            raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 
     def _require_level(self, node_id: str, first: HostReport) -> None:
         """Raises Refused if the host's build is below the cluster's feature level: it would misread its assignments."""
@@ -299,7 +299,7 @@ class Sessions:
             session.notify()
 
 
-def _says_something(report: HostReport) -> bool:
+def _needs_commit(report: HostReport) -> bool:
     """Returns whether the report holds anything to store, which a plain heartbeat does not."""
     if report.tasks or report.images_changed or report.conditions_changed:
         return True

@@ -42,7 +42,7 @@ class VolumeLeases:
         self._last_heard_s = last_heard_s
         self._renewed: dict[Key, tuple[float, int]] = {}  # when, and the longest lease that the host may have
         self._watchdogs: dict[str, bool] = {}  # by node id, also after its removal
-        self._over: set[Key] = set()  # never renewed again, whether or not the store says so yet
+        self._expired: set[Key] = set()  # never renewed again, whether or not the store says so yet
 
     def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:
         """Renews the claims that are still the host's. The reply may be sent only if a read barrier came between the
@@ -52,7 +52,7 @@ class VolumeLeases:
             return reply
         for key in request.claims.items():
             volume = store.get(Volume, key[0])
-            if volume is None or volume.node_id != node_id or key in self._over or volume.claim.revoked:
+            if volume is None or volume.node_id != node_id or key in self._expired or volume.claim.revoked:
                 continue
             if is_leased(volume) and _key(volume) == key:
                 self._renewed[key] = self._clock(), _longest_ms(store, volume)
@@ -68,22 +68,22 @@ class VolumeLeases:
         store, now_s = self._writer.store, self._clock()
         leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
         self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
-        left_s = {key: at_s + self._patience_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
-        self._over = {key for key in leased if key in self._over or left_s[key] <= 0}
-        if self._over:
+        left_s = {key: at_s + self._expiry_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
+        self._expired = {key for key in leased if key in self._expired or left_s[key] <= 0}
+        if self._expired:
             await self._writer.commit(self._expire)
         # A renewal may shorten an extended lease.
-        soonest_s = (min(left_s[key], self._patience_s(each, each.claim.lease_ms)) for key, each in leased.items())
+        soonest_s = (min(left_s[key], self._expiry_s(each, each.claim.lease_ms)) for key, each in leased.items())
         return max(min(soonest_s), 0) if leased else None
 
-    def _patience_s(self, volume: Volume, lease_ms: int) -> float:
+    def _expiry_s(self, volume: Volume, lease_ms: int) -> float:
         if (node := self._writer.store.get(Node, volume.node_id)) is not None:
             self._watchdogs[volume.node_id] = node.description.storage.watchdog
         watchdog = self._watchdogs.get(volume.node_id, True)
         return lease_ms / 1000 * DRIFT + MARGIN_S + (WATCHDOG_S if watchdog else 0)
 
     def _expire(self, draft: Draft) -> None:
-        for key in sorted(self._over):
+        for key in sorted(self._expired):
             stored = draft.store.get(Volume, key[0])
             if stored is not None and is_leased(stored) and _key(stored) == key and draft.size_bytes < PLAN_BYTES_MAX:
                 volume = draft.edit(stored)
@@ -93,7 +93,7 @@ class VolumeLeases:
                     draft.now_unix_ms - int(silent_s * 1000),
                 )
                 if level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
-                    wait_ms = math.ceil(self._patience_s(volume, volume.claim.lease_ms) * 1000)
+                    wait_ms = math.ceil(self._expiry_s(volume, volume.claim.lease_ms) * 1000)
                     volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
 
 

@@ -36,9 +36,9 @@ PROPOSE_TIMEOUT_S = 10.0
 CONFLICT_TRIES_MAX = 5
 AMBIGUOUS_TRIES_MAX = 3
 WAITERS_MAX = 1_000
-TOGETHER_MAX = 64  # changes that are proposed together
-TOGETHER_PLANNING_S = 0.02  # after so much planning the others wait for the next time
-TOGETHER_BYTES_MAX = 512 * 1024  # of transactions, unless one alone is larger
+BATCH_CHANGES_MAX = 64  # changes that are proposed together
+BATCH_PLANNING_S = 0.02  # after so much planning the others wait for the next time
+BATCH_BYTES_MAX = 512 * 1024  # of transactions, unless one alone is larger
 
 NO_LEADER = (
     "this host does not lead the cluster now, or has lost its majority; nothing was changed. "
@@ -86,7 +86,7 @@ class Writer:
         self._now_unix_ms = now_unix_ms
         self._new_id = new_id
         self._waiting: deque[_Change[Any]] = deque()
-        self._under_way: set[_Change[Any]] = set()
+        self._in_flight: set[_Change[Any]] = set()
 
     @property
     def store(self) -> Store:
@@ -143,19 +143,19 @@ class Writer:
             change.proposal.close()
         if not change.planned.is_set():
             self._waiting.remove(change)
-        self._under_way.discard(change)
+        self._in_flight.discard(change)
         self._plan_waiting()
 
     # ---- planning -----------------------------------------------------------------------------
 
     def _plan_waiting(self) -> None:
         """Plans and proposes the queued changes, unless others are in flight."""
-        if self._under_way or not self._waiting:
+        if self._in_flight or not self._waiting:
             return
-        until_s, size = clock.monotonic_s() + TOGETHER_PLANNING_S, 0
+        until_s, size = clock.monotonic_s() + BATCH_PLANNING_S, 0
         chain: list[_Change[Any]] = []
         with self.store.rehearsal() as rehearse:
-            while self._waiting and len(self._under_way) < TOGETHER_MAX:
+            while self._waiting and len(self._in_flight) < BATCH_CHANGES_MAX:
                 change = self._waiting[0]
                 change.before = chain[-1] if chain else None
                 transaction = self._planned(change)
@@ -164,21 +164,21 @@ class Writer:
                         size += transaction.ByteSize()
                         previous = chain[-1].transaction
                         assert previous is not None
-                        if size > TOGETHER_BYTES_MAX or not chained(transaction, previous, len(chain) - 1):
+                        if size > BATCH_BYTES_MAX or not chained(transaction, previous, len(chain) - 1):
                             break  # it is planned again when those before it are committed
                     else:
                         size = transaction.ByteSize()
                     change.transaction = transaction
                     chain.append(change)
                 self._waiting.popleft()
-                self._under_way.add(change)
+                self._in_flight.add(change)
                 change.planned.set()
                 if not self._waiting or clock.monotonic_s() >= until_s:
                     break
                 if transaction is not None and not rehearse(transaction, chained_version(len(chain) - 1)):
                     break  # it will be refused: nothing can be planned upon it
         if len(chain) > 1:
-            self._propose_together(chain)
+            self._propose_batch(chain)
 
     def _planned(self, change: _Change[Any]) -> Transaction | None:
         change.refusal = None
@@ -201,7 +201,7 @@ class Writer:
             change.refusal = error
             return None
 
-    def _propose_together(self, chain: list[_Change[Any]]) -> None:
+    def _propose_batch(self, chain: list[_Change[Any]]) -> None:
         proposals: list[Proposal | NotServed]
         try:
             transactions = [change.transaction for change in chain if change.transaction is not None]

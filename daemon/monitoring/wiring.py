@@ -57,7 +57,7 @@ def history(parts: Parts) -> Iterator[Feature]:
     recorder = HistoryAgent(archive, parts.identity.node_id, parts.view, parts.proxy.traffic, parts.peers)
     parts.usage.subscribe(recorder.take)
     yield Feature(
-        vital_loops=[archive.close_at_the_end],
+        vital_loops=[archive.close_on_cancel],
         side_loops={"history": recorder.write, "history summaries": recorder.send_summaries},
         host_handlers=[archive],
     )
@@ -81,7 +81,7 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
-    parts.usage.subscribe(AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
+    parts.usage.subscribe(AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).on_sample)
     yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
     if (own := parts.voter_parts) is not None:
         voter = own.context

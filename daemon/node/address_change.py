@@ -22,9 +22,9 @@ from proto.process.grpc_trio import call
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 1.0  # after a change, during which another one may have been missed
-LOOK_INTERVAL_S_MIN = 0.1
-TELL_TIMEOUT_S = 1.0
-TOLD_AT_ONCE_MAX = 32
+POLL_INTERVAL_S_MIN = 0.1
+NOTIFY_TIMEOUT_S = 1.0
+PARALLEL_NOTIFIES_MAX = 32
 
 
 async def follow_own_address(
@@ -44,19 +44,19 @@ async def follow_own_address(
             known = now
             await moved(now)
         if not untouched.cancelled_caught:
-            await trio.sleep(LOOK_INTERVAL_S_MIN)
+            await trio.sleep(POLL_INTERVAL_S_MIN)
 
 
-async def tell_hosts(peers: Peers, nodes: Iterable[objects.Node], address: str, api_port: int) -> None:
+async def notify_leader_moved(peers: Peers, nodes: Iterable[objects.Node], address: str, api_port: int) -> None:
     """Tells every host to reconnect to this leader at its new address. Unreachable hosts find it later."""
-    limit = trio.CapacityLimiter(TOLD_AT_ONCE_MAX)
+    limit = trio.CapacityLimiter(PARALLEL_NOTIFIES_MAX)
     request = LeaderMovedRequest(address=address, api_port=api_port)
 
     async def tell(node: objects.Node) -> None:
         async with limit:
             stub = peers.host(node.meta.id, node.address, node.api_port)
             try:
-                await call(stub.LeaderMoved(request, timeout=TELL_TIMEOUT_S))  # type: ignore[arg-type]
+                await call(stub.LeaderMoved(request, timeout=NOTIFY_TIMEOUT_S))  # type: ignore[arg-type]
             except grpc.aio.AioRpcError as error:
                 logger.info("%s was not told of this leader's new address: %s", node.meta.name, error.details())
 

@@ -22,7 +22,7 @@ def peer_of(node: objects.Node) -> Peer:
     return Peer(node.meta.id, node.address, node.raft_port)
 
 
-def may_vote(store: Store) -> dict[str, Peer]:
+def voter_peers(store: Store) -> dict[str, Peer]:
     """Returns the Raft peers of all nodes with the voter role, by node id."""
     return {node.meta.id: peer_of(node) for node in store.table(objects.Node).where(has_voter_role) if node.address}
 
@@ -35,24 +35,24 @@ async def sync_raft_peers(member: Member) -> None:
     """Follows the nodes until cancelled. A host that changed its address is dialled at the new one."""
     told: dict[str, Peer] = {}
     async with member.store.watch() as changes:
-        _tell(member, told)
+        _update_peers(member, told)
         async for batch in changes:
             if batch.resync or any(change.table == NODES for change in batch.changes):
-                _tell(member, told)
+                _update_peers(member, told)
 
 
-def believe_session(member: Member, nodes: Iterable[objects.Node]) -> None:
+def adopt_session_peers(member: Member, nodes: Iterable[objects.Node]) -> None:
     """Updates Raft's peers with the `nodes` from the leader session, but only while Raft has no quorum here."""
     if member.status().quorum:
         return
-    own = may_vote(member.store)
+    own = voter_peers(member.store)
     for node in nodes:
         if node.role == objects.NODE_ROLE_VOTER and node.address and own.get(node.meta.id) != peer_of(node):
             member.update_peer_address(peer_of(node))
 
 
-def _tell(member: Member, told: dict[str, Peer]) -> None:
-    wanted = may_vote(member.store)
+def _update_peers(member: Member, told: dict[str, Peer]) -> None:
+    wanted = voter_peers(member.store)
     for node_id, peer in wanted.items():
         if told.get(node_id) != peer:
             member.update_peer_address(peer)

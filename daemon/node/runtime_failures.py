@@ -13,7 +13,7 @@ _KINDS: dict[type[RuntimeFailure], Kind] = {
 }
 
 
-def refused(error: RuntimeFailure) -> Refused:
+def as_refusal(error: RuntimeFailure) -> Refused:
     """Returns a refusal of the matching kind; never UNAVAILABLE, which means that the cluster does not answer."""
     kinds = (kind for failure, kind in _KINDS.items() if isinstance(error, failure))
     return Refused(str(error), next(kinds, Kind.NOT_POSSIBLE))

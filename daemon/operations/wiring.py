@@ -7,7 +7,7 @@ from functools import partial
 
 from daemon.access.audit.exchanges import recorded
 from daemon.monitoring.doctor.raft_status import ControlRaft
-from daemon.node.address_change import follow_own_address, tell_hosts
+from daemon.node.address_change import follow_own_address, notify_leader_moved
 from daemon.node.known_peers import has_voter_role, sync_raft_peers
 from daemon.operations.backup.data.agent import BackupAgent
 from daemon.operations.backup.data.controller import BackupController
@@ -19,8 +19,8 @@ from daemon.operations.chaos.agent import ChaosAgent
 from daemon.operations.chaos.controller import ControlChaos
 from daemon.operations.join.auto_join import announce
 from daemon.operations.join.expired_hosts.controller import ExpiredHostController
-from daemon.operations.join.registration import Registration, is_genuine
-from daemon.operations.join.server import JoinServer, LeaderPlace
+from daemon.operations.join.registration import Registration, is_authenticated
+from daemon.operations.join.server import JoinServer, LeaderEndpoint
 from daemon.operations.maintenance.agent import MaintenanceAgent, VerifiedParts
 from daemon.operations.maintenance.controller import MaintenanceController
 from daemon.operations.rotation.agent import RotationAgent
@@ -56,7 +56,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
         link.connection.moved()
         if voter is not None and voter.leadership.current is not None:
             others = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
-            await tell_hosts(parts.peers, others, address, parts.config.api.port)
+            await notify_leader_moved(parts.peers, others, address, parts.config.api.port)
 
     yield Feature(
         vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
@@ -81,13 +81,13 @@ def joining(parts: Parts) -> Iterator[Feature]:
     def reached(node: objects.Node) -> str:
         return parts.paths.address_of(node.meta.id, node.address)
 
-    def place() -> LeaderPlace | None:
+    def place() -> LeaderEndpoint | None:
         # A learner hears from consensus only when there are new entries, so its session must say who leads.
         leader = voter.leader() or parts.link.other_leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None
-        return LeaderPlace(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
+        return LeaderEndpoint(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(
@@ -96,9 +96,9 @@ def joining(parts: Parts) -> Iterator[Feature]:
         place,
         parts.machine.sockets,
         authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
-        renew_alone=partial(registration.renew_alone, voter.store),
+        renew_without_leader=partial(registration.renew_without_leader, voter.store),
         exchanges=parts.exchanges,
-        is_genuine=lambda request: is_genuine(voter.store, request),
+        is_genuine=lambda request: is_authenticated(voter.store, request),
         is_voter=lambda address: any(
             reached(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),

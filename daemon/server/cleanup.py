@@ -15,7 +15,7 @@ from daemon.agent.volumes.disks import holds_of, unmount_all
 from daemon.network.ingress.agent import remove_proxy
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import proxy_settings, runtime_settings
-from daemon.node.process.instance_lock import only_daemon
+from daemon.node.process.instance_lock import lock_instance
 from daemon.node.process.systemd import DescriptorStore
 from net.network import Network
 from runtime.errors import RuntimeFailure
@@ -30,7 +30,7 @@ GRACE_MS = 10_000
 
 async def clean(config: Config) -> None:
     """Cleans up the host. Raises Refused while a daemon runs, and NetworkError if part of the network remains."""
-    with only_daemon(config.host.run_folder):
+    with lock_instance(config.host.run_folder):
         async with trio.open_nursery() as nursery:
             runtime = Runtime(runtime_settings(config), DescriptorStore())
             await nursery.start(runtime.run)

@@ -61,7 +61,7 @@ class ClusterHost:
         self._view = HostView()
         roster = load_roster(identity.folder, identity.cluster_id)
         self._paths = Paths(identity.cluster_id, identity.node_id, self._view, roster)
-        self._places = VoterDirectory(config, identity, self._view, machine.sockets)
+        self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
         self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
@@ -79,7 +79,7 @@ class ClusterHost:
             voter = await self._start_member(nursery, peers, first) if identity.membership.voter else None
             if first is not None:
                 identity.save()
-            parts = Parts(self._config, self._machine, identity, self._view, self._places, peers, voter, tunnel)
+            parts = Parts(self._config, self._machine, identity, self._view, self._directory, peers, voter, tunnel)
             await nursery.start(parts.runtime.run)
             await nursery.start(parts.network.run)
             features = [feature for features_of in FEATURES for feature in features_of(parts)]
@@ -109,7 +109,7 @@ class ClusterHost:
             for node in identity.membership.nodes
             if node.node_id != identity.node_id
         ]
-        settings = raft_settings(config, identity, first is not None, self._places.own_address())
+        settings = raft_settings(config, identity, first is not None, self._directory.own_address())
         settings = replace(settings, address_of=self._paths.address_of)
         await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
         member = self._machine.consensus(settings, known, self._tls)
@@ -128,7 +128,7 @@ class ClusterHost:
             partial(check_seals, identity),
             self._paths.address_of,
         )
-        return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
+        return VoterContext(config, identity, member, leadership, peers, partial(self._directory.leader_of, member))
 
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:

@@ -18,8 +18,8 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.host import saved_view
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
-from daemon.node.process.instance_lock import only_daemon
-from daemon.node.rpc.access import Gate, Standing
+from daemon.node.process.instance_lock import lock_instance
+from daemon.node.rpc.access import AccessContext, Gate
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
 from daemon.operations.join.earlier_state import EarlierState
@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 HAND_OVER_S_MAX = 3.0  # a stop waits no longer for another host to lead
 
 NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
-NOT_THERE_NOW = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
+NOT_READY = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
 
 
 class Fairwayd:
@@ -62,7 +62,7 @@ class Fairwayd:
         self._machine = machine
         self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the running ClusterHost, by name
         self._nursery: trio.Nursery | None = None
-        self._belonging: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
+        self._membership_scope: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
         self._removal: trio.Event | None = None  # set when the running ClusterHost learns of its removal
         self._portal: Portal | None = None
         self._local = LocalApi(config, self, machine)
@@ -71,7 +71,7 @@ class Fairwayd:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves until cancelled. Raises Refused if the socket or a port is unavailable, and MemberFault."""
         clock.use(self._machine.clock)
-        self._only = await trio.to_thread.run_sync(only_daemon, self._config.host.run_folder)
+        self._only = await trio.to_thread.run_sync(lock_instance, self._config.host.run_folder)
         await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
         await trio.to_thread.run_sync(self.life.begin)
         identity = await trio.to_thread.run_sync(self.lost_identity.load)
@@ -86,7 +86,9 @@ class Fairwayd:
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
             ]
             names = [LOCAL.full_name, CONTROL.full_name]
-            async with self._machine.unix_server(self._config.socket_path, Gate(self.local_standing), handlers, names):
+            async with self._machine.unix_server(
+                self._config.socket_path, Gate(self.local_access_context), handlers, names
+            ):
                 if self.copy_problem:
                     logger.error("this host stays out of its cluster: %s", self.copy_problem)
                 elif identity is not None:
@@ -104,7 +106,7 @@ class Fairwayd:
         assert self._nursery is not None
         await trio.to_thread.run_sync(self.earlier.note_entered)
         self.lost_identity.forget()
-        parts: Parts = await self._nursery.start(self._belong, identity, first)
+        parts: Parts = await self._nursery.start(self._run_membership, identity, first)
         return parts
 
     @property
@@ -114,8 +116,8 @@ class Fairwayd:
 
     async def wait_left(self) -> None:
         """Waits until this host's `ClusterHost` has ended."""
-        if self._belonging is not None:
-            await self._belonging[1].wait()
+        if self._membership_scope is not None:
+            await self._membership_scope[1].wait()
 
     async def reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
         """Stops the `ClusterHost`, if any, runs `change` on the files on disk, and starts again from them.
@@ -142,8 +144,8 @@ class Fairwayd:
         return results[0]
 
     async def _reenter(self, change: Callable[[], Awaitable[None]]) -> Parts:
-        if self._belonging is not None:
-            scope, ended = self._belonging
+        if self._membership_scope is not None:
+            scope, ended = self._membership_scope
             scope.cancel()
             await ended.wait()
         with self._start_under_way():
@@ -187,22 +189,24 @@ class Fairwayd:
             with trio.move_on_after(HAND_OVER_S_MAX):
                 await self.parts.voter.leadership.hand_over()
 
-    async def _belong(self, identity: Identity, first: Transaction | None, task_status: trio.TaskStatus[Parts]) -> None:
+    async def _run_membership(
+        self, identity: Identity, first: Transaction | None, task_status: trio.TaskStatus[Parts]
+    ) -> None:
         ended = trio.Event()
         try:
-            await self._belong_until_ended(identity, first, ended, task_status)
+            await self._serve_membership(identity, first, ended, task_status)
         finally:
             if self.leaving and not self._belongs:
                 self.phase = "removed"  # only now: whoever waits for it may join again at once
-            self._belonging = self._removal = None
+            self._membership_scope = self._removal = None
             ended.set()
 
-    async def _belong_until_ended(
+    async def _serve_membership(
         self, identity: Identity, first: Transaction | None, ended: trio.Event, task_status: trio.TaskStatus[Parts]
     ) -> None:
         assert self._portal is not None and self._nursery is not None
         async with trio.open_nursery() as nursery:
-            self._belonging = nursery.cancel_scope, ended
+            self._membership_scope = nursery.cancel_scope, ended
             host = ClusterHost(self._config, identity, self._machine)
 
             async def run(task_status: trio.TaskStatus[Running]) -> None:
@@ -252,15 +256,15 @@ class Fairwayd:
 
     # ---- who may call what ---------------------------------------------------------------------------
 
-    def local_standing(self) -> Standing:
+    def local_access_context(self) -> AccessContext:
         """Returns the facts that authorize calls on the Unix socket."""
-        return Standing(None, lambda _: None, votes=self.parts is None or self.parts.voter is not None)
+        return AccessContext(None, lambda _: None, votes=self.parts is None or self.parts.voter is not None)
 
-    def standing(self) -> Standing:
+    def standing(self) -> AccessContext:
         """Returns the facts that authorize calls on the API port."""
         parts = self._require_parts()
         leads = parts.voter is not None and parts.voter.leadership.current is not None
-        return Standing(
+        return AccessContext(
             parts.identity.cluster_id,
             partial(_known_node, parts, leads),
             leads,
@@ -270,7 +274,7 @@ class Fairwayd:
 
     def _require_parts(self) -> Parts:
         if self.parts is None and self._belongs:
-            raise Refused(NOT_THERE_NOW, Kind.UNAVAILABLE)
+            raise Refused(NOT_READY, Kind.UNAVAILABLE)
         if self.parts is None and self.lost_identity.damage:
             raise Refused(f"{self.lost_identity.damage}; `fairway status` says what to do", Kind.NOT_POSSIBLE)
         if self.parts is None:

@@ -30,7 +30,7 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
         if stop == DaemonLife.STOP_HOST_DRAINED:
             logger.warning("this host is not drained: that needs feature level %d", COMPOSE_LEVEL)
         return
-    stop_id = await life.tell(stop, parts.reports, view, parts.identity.node_id)
+    stop_id = await life.report_stop(stop, parts.reports, view, parts.identity.node_id)
     if stop == DaemonLife.STOP_DAEMON:
         await parts.host_volumes.renewer.extend(stop_id)
     if stop == DaemonLife.STOP_HOST_DRAINED:

@@ -15,8 +15,8 @@ def refusal(store: Store, url: str, address: str) -> str:
         return problem
     if not permissions.is_strict(store) or not reaches_this_host(address):
         return ""
-    ask = permissions.Ask(permissions.LOG_RECEIVER, origin_of(url))
-    if permissions.refused([ask], permissions.Asker("", "", ""), "", None, permissions.permissions_of(store)):
+    ask = permissions.HostAccess(permissions.LOG_RECEIVER, origin_of(url))
+    if permissions.refused([ask], permissions.Requester("", "", ""), "", None, permissions.permissions_of(store)):
         return f"{address} belongs to the leader; allow it with `fairway allow log-receiver {ask.value}`"
     return ""
 

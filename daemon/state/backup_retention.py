@@ -15,7 +15,7 @@ RECENT_MS = 48 * 3_600_000
 KNOWN_MAX = 128  # backups of one volume or target
 SHRUNK_FACTOR = 4
 SHRUNK_BYTES_MIN, SHRUNK_FILES_MIN = 64 << 10, 20  # of the earlier backup; smaller ones vary too much
-MOMENTS_MAX = 100  # of a schedule, from which its interval is estimated
+SAMPLE_RUNS_MAX = 100  # of a schedule, from which its interval is estimated
 SHOWN_MAX = 5
 
 _PERIODS: dict[str, Callable[[datetime], object]] = {
@@ -69,7 +69,7 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None) -> bool:
 def _reach_ms(policy: BackupPolicy) -> float:
     """Estimates how far back `keep.last` reaches."""
     cron, moments = parse(policy.cron, policy.time_zone), [0]
-    while len(moments) <= MOMENTS_MAX and (moment := cron.next_after(moments[-1])) is not None:
+    while len(moments) <= SAMPLE_RUNS_MAX and (moment := cron.next_after(moments[-1])) is not None:
         moments.append(moment)
     return policy.keep.last * (moments[-1] - moments[1]) / (len(moments) - 2) if len(moments) > 2 else 0
 

@@ -96,7 +96,7 @@ def _restore_advice(name: str) -> str:
     return f"run `fairway volume restore {name}`, or start empty with `fairway volume reset {name}`"
 
 
-def is_troubled(status: BackupStatus) -> bool:
+def needs_attention(status: BackupStatus) -> bool:
     """Returns whether the status shows a problem, or will as time passes."""
     waits = status.awaited or status.loading
     doubtful = status.HasField("before_shrinking") or status.drill.result.error

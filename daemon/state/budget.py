@@ -19,7 +19,7 @@ from daemon.state import constraints
 from daemon.state.companions import sharers_of
 from daemon.state.cordons import cordons_of
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts, gets_traffic, slots_of
+from daemon.state.services import gets_traffic, is_global, slots_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, done_well, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
@@ -27,7 +27,7 @@ from spec.rollout import MILLION
 
 
 @dataclass(frozen=True)
-class Standing:
+class BudgetStatus:
     """Counts a service's slots: those that should have a task, that have a ready one, and that must keep one."""
 
     wanted: int
@@ -40,7 +40,7 @@ class Standing:
         return self.available - self.required
 
 
-def bounded(spec: objects.ServiceSpec) -> bool:
+def has_budget(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service has a disruption budget."""
     return spec.disruption_budget.WhichOneof("bound") is not None
 
@@ -59,11 +59,13 @@ def required_slots(budget: objects.DisruptionBudget, wanted: int) -> int:
     return 0
 
 
-def standing_of(service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> Standing:
+def budget_status(
+    service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
+) -> BudgetStatus:
     """Returns the slot counts of a service with these tasks. Without a budget, none are required."""
     slots = _slots(service, tasks, nodes)
     ready = {task.slot for task in tasks if _available(service, task) and task.slot in slots}
-    return Standing(len(slots), len(ready), required_slots(service.spec.disruption_budget, len(slots)))
+    return BudgetStatus(len(slots), len(ready), required_slots(service.spec.disruption_budget, len(slots)))
 
 
 def refusal(
@@ -72,7 +74,7 @@ def refusal(
     """Returns why `task`, one of `tasks`, may not stop before another is ready in its slot; empty if it may."""
     if not _available(service, task):
         return ""
-    if not bounded(service.spec):
+    if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
         careful = any(each.temporary and not each.allow_downtime for each in cordons)
         return missing_member(service, tasks, task.node_id) if careful else ""
@@ -80,7 +82,7 @@ def refusal(
         return ""
     if task.slot not in _slots(service, tasks, nodes):
         return ""
-    standing = standing_of(service, tasks, nodes)
+    standing = budget_status(service, tasks, nodes)
     if standing.room > 0:
         return ""
     return (
@@ -117,7 +119,7 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
     if service is None or service.removing:
         return ""
     for one, each in ((service, task), *sharers_of(draft, task)):
-        if (bounded(one.spec) or one.spec.HasField("stateful")) and (
+        if (has_budget(one.spec) or one.spec.HasField("stateful")) and (
             why := refusal(one, draft.tasks_of(one.meta.id), nodes, each)
         ):
             return why
@@ -128,14 +130,14 @@ def drain_waits(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> Iterator[tuple[objects.Task, str]]:
     """Yields the tasks that the service's budget keeps on draining hosts, each with a message."""
-    if not bounded(service.spec):
+    if not has_budget(service.spec):
         return
     waiting = {task.slot for task in tasks if alive(task) and not assigned(task)}
     for task in tasks:
         node = nodes.get(task.node_id)
         if node is None or node.availability != objects.AVAILABILITY_DRAINING:
             continue
-        taken_first = task.slot in waiting or stops_first(spec_of(task)) or follows_hosts(spec_of(task))
+        taken_first = task.slot in waiting or stops_first(spec_of(task)) or is_global(spec_of(task))
         if taken_first and (why := refusal(service, tasks, nodes, task)):
             yield task, f"{task.meta.name} stays on {node.meta.name} for now: {why}"
 
@@ -169,7 +171,7 @@ def _slots(
     """Returns the slots that should have a task. For a global service these include hosts that are down or draining:
     their clients miss a task, whatever the reason."""
     slots = slots_of(service, nodes, tasks)
-    if not follows_hosts(service.spec):
+    if not is_global(service.spec):
         return slots
     needed = constraints.parse_all(service.spec.constraints)
     missing = {

@@ -51,13 +51,13 @@ def live_copies(volume: Volume) -> list[VolumeCopy]:
     return [each for each in volume.copies if not each.discard]
 
 
-def whole_copies(volume: Volume) -> list[VolumeCopy]:
+def complete_copies(volume: Volume) -> list[VolumeCopy]:
     return [each for each in live_copies(volume) if each.taken_unix_ms]
 
 
 def outlives_host(volume: Volume) -> bool:
     """Returns whether the volume's data also exist off its host."""
-    return bool(whole_copies(volume)) or volume.storage.driver == CSI
+    return bool(complete_copies(volume)) or volume.storage.driver == CSI
 
 
 def lease_ms_of(storage: Storage) -> int:
@@ -117,7 +117,7 @@ def note_failure(volume: Volume, message: str, now_unix_ms: int) -> None:
     volume.failure.unix_ms, volume.failure.message = now_unix_ms, message[:MESSAGE_CHARACTERS_MAX]
 
 
-def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
+def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
     """Returns why no task may use the volume now; empty if one may."""
 
     def name_of(node_id: str) -> str:

@@ -15,7 +15,7 @@ from daemon.state.tasks import age_key, alive, assigned, ended, serving, wanted
 from proto import objects_pb2 as objects
 
 
-def shares(spec: objects.ServiceSpec) -> bool:
+def is_companion(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service's tasks run only beside those of another service."""
     return bool(owner_name(spec))
 
@@ -38,7 +38,7 @@ def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
     return draft.get(objects.Service, stored.meta.id) if stored is not None else None
 
 
-def to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
+def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
     """Returns the running task whose namespaces a pending task should join, or a message why there is none yet."""
     name, shared = owner_name(spec_of(task)), format_shared(spec_of(task))
     owner = owner_service(draft, task)
@@ -59,7 +59,7 @@ def newest_running(tasks: Iterator[objects.Task]) -> objects.Task | None:
     return max(running, key=lambda each: (serving(each), each.generation, *age_key(each)), default=None)
 
 
-def left(draft: Draft, task: objects.Task) -> str:
+def leave_reason(draft: Draft, task: objects.Task) -> str:
     """Returns why a task must leave the namespaces that it joined; empty if it may stay."""
     if not task.shares_with:
         return ""

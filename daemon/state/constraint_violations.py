@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from daemon.state import constraints
-from daemon.state.services import follows_hosts, is_job
+from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned
 from proto import objects_pb2 as objects
@@ -27,7 +27,7 @@ def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) 
             constrained[revision_id] = bool(spec_of(task).constraints)
         if node is None or not (constrained[revision_id] or task.zone or node.closed_to or node.reserved_for):
             continue
-        if not assigned(task) or not alive(task) or follows_hosts(spec_of(task)) or is_job(spec_of(task)):
+        if not assigned(task) or not alive(task) or is_global(spec_of(task)) or is_job(spec_of(task)):
             continue
         key = (task.node_id, task.meta.tenant, task.zone, *spec_of(task).constraints)
         if key not in known:

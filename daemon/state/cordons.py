@@ -29,7 +29,7 @@ def remove_cordon(node: objects.Node, holder: str) -> None:
     _keep(node, [each for each in cordons_of(node) if each.holder != holder])
 
 
-def comes_back(node: objects.Node) -> bool:
+def is_temporarily_cordoned(node: objects.Node) -> bool:
     """Returns whether the host is cordoned only temporarily, so that tasks wait for their data on it."""
     return any(each.temporary for each in cordons_of(node))
 

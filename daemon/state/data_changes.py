@@ -12,7 +12,7 @@ from functools import cached_property
 
 from daemon.state import unused_data
 from daemon.state.claims import is_lost
-from daemon.state.services import called, follows_hosts, has_own_volumes, is_job, slots_of, volume_of
+from daemon.state.services import external_name, has_own_volumes, is_global, is_job, slots_of, volume_of
 from daemon.state.tasks import data_mounts, wanted
 from proto import control_pb2 as control
 from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Task, Volume
@@ -54,9 +54,9 @@ def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator
     for key, spec in sorted(app.volumes.items()):
         before = store.table(Volume).unique("name", (tenant, app.name, key))
         name = spec.shared_name or f"{app.name}_{key}"
-        if before is not None and not spec.external and name != called(before):
+        if before is not None and not spec.external and name != external_name(before):
             yield (
-                f"volume {full_name(before)} is renamed from {called(before)} to {name} and keeps its data; "
+                f"volume {full_name(before)} is renamed from {external_name(before)} to {name} and keeps its data; "
                 "for a separate volume, use another key under `volumes`"
             )
 
@@ -73,7 +73,7 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
             same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
         else:  # nothing says where it came from
             same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
-        if same and (filled := sorted(full_name(each) for each in volumes if _filled(each))):
+        if same and (filled := sorted(full_name(each) for each in volumes if _has_data(each))):
             new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
@@ -97,7 +97,7 @@ class _Change:
             if before is not None and before.spec == spec:
                 continue
             new = self._mounts(name, spec)
-            old = self._mounts(name, before.spec) if before is not None else self._of_removed(new)
+            old = self._mounts(name, before.spec) if before is not None else self._removed_mounts(new)
             yield from (f"service {name}: {words}" for words in self._replaced(old, new))
             if before is not None:
                 yield from (f"service {name}: {words}" for words in self._fewer_tasks(before, spec))
@@ -114,7 +114,7 @@ class _Change:
             if self._slots_with_anonymous_data(self._before[name]):
                 yield f"service {name} is removed, and the data in its anonymous volumes are deleted"
         if self._whole_app and added:
-            yield from self._passed_over(added)
+            yield from self._unmounted_data_warnings(added)
         yield from self._beside_unused_data()
 
     def _beside_unused_data(self) -> Iterator[str]:
@@ -127,7 +127,7 @@ class _Change:
                 places, advice = unused_data.places_text(found), unused_data.adoption_advice(volume, found)
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
 
-    def _of_removed(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
+    def _removed_mounts(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
         """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""
         old = (each for name in self._removed for each in self._mounts(name, self._before[name].spec).items())
         return {target: data for target, data in old if target in new and data.key not in self._kept}
@@ -152,7 +152,7 @@ class _Change:
                 yield f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
 
     def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
-        if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(follows_hosts, (spec, before.spec)))):
+        if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):
             return
         slots = self._slots(spec)
         if left := {*self._slots(before.spec)} - {*slots}:
@@ -161,10 +161,10 @@ class _Change:
             if slots and has_own_volumes(spec) and has_own_volumes(before.spec):
                 sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
                 unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
-                if names := [full_name(each) for each in unused if each is not None and _filled(each)]:
+                if names := [full_name(each) for each in unused if each is not None and _has_data(each)]:
                     yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
-    def _passed_over(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
+    def _unmounted_data_warnings(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
         """Warns about new mounts beside unused volumes, as when the file was changed while the app was down."""
         mounts = [(spec, each) for spec in self._specs.values() for each in spec.container.mounts]
         used = {
@@ -176,7 +176,7 @@ class _Change:
         unused = sorted(
             full_name(each)
             for each in self._store.table(Volume).by("app", (self._tenant, self._app))
-            if _filled(each) and not is_lost(each) and each.meta.id not in by_id
+            if _has_data(each) and not is_lost(each) and each.meta.id not in by_id
             if not {(each.meta.name, False), (_stem(each.meta.name), True)} & used
         )
         if unused := [each for each in unused if each not in self._named]:
@@ -198,7 +198,7 @@ class _Change:
             case Mount.KIND_VOLUME:
                 before = self._before.get(service)
                 filled = before is not None and spec is before.spec and bool(self._slots_with_anonymous_data(before))
-                key = (mount.kind, service, posixpath.normpath(mount.target), follows_hosts(spec))
+                key = (mount.kind, service, posixpath.normpath(mount.target), is_global(spec))
                 return _Data(key, "an anonymous volume", filled, anonymous=True)
             case Mount.KIND_BIND:
                 path = posixpath.normpath(mount.source)
@@ -215,11 +215,11 @@ class _Change:
         stored = {name: self._volume(spec, name) for name in names}
         volumes = tuple(full_name(each) if each else f"{self._app}/{name}" for name, each in stored.items())
         subpath = posixpath.normpath(mount.subpath)
-        words = _format_volume(volumes) + (" (one for each host)" if own and follows_hosts(spec) else "")
+        words = _format_volume(volumes) + (" (one for each host)" if own and is_global(spec) else "")
         return _Data(
-            (mount.kind, mount.source if own else volumes, own and follows_hosts(spec), subpath),
+            (mount.kind, mount.source if own else volumes, own and is_global(spec), subpath),
             f"{subpath} in {words}" if mount.subpath else words,
-            any(each is not None and _filled(each) for each in stored.values()),
+            any(each is not None and _has_data(each) for each in stored.values()),
             volumes,
         )
 
@@ -227,7 +227,7 @@ class _Change:
         return volume_of(self._store, self._tenant, self._app, spec, name)
 
     def _slots(self, spec: ServiceSpec) -> list[int]:
-        nodes = {node.meta.id: node for node in self._store.table(Node)} if follows_hosts(spec) else {}
+        nodes = {node.meta.id: node for node in self._store.table(Node)} if is_global(spec) else {}
         return [*slots_of(Service(spec=spec), nodes)]
 
     def _slots_with_anonymous_data(self, service: Service) -> set[int]:
@@ -239,7 +239,7 @@ class _Change:
         return not declared and bool(self._slots_with_anonymous_data(service))
 
 
-def _filled(volume: Volume) -> bool:
+def _has_data(volume: Volume) -> bool:
     return bool(volume.node_id) and not volume.unchanged and not volume.removing
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts, is_job
+from daemon.state.services import is_global, is_job
 from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 
@@ -19,7 +19,7 @@ FindService = Callable[[str], objects.Service | None]
 TasksOf = Callable[[str], Sequence[objects.Task]]
 
 
-def held_back(draft: Draft, service: objects.Service) -> str | None:
+def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
     """Returns a message naming the dependency that the service's current version waits for, or None."""
 
     def find(name: str) -> objects.Service | None:
@@ -29,7 +29,7 @@ def held_back(draft: Draft, service: objects.Service) -> str | None:
     return waits_for(service, find, draft.tasks_of)
 
 
-def begun_versions(tasks: Iterable[objects.Task]) -> frozenset[int]:
+def started_generations(tasks: Iterable[objects.Task]) -> frozenset[int]:
     """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
     dependency; a generation that never began waits like the current one."""
     return frozenset(task.generation for task in tasks if assigned(task))
@@ -44,21 +44,21 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
     if not service.spec.depends_on:
         return None
     there = [task for task in tasks_of(service.meta.id) if assigned(task)]
-    if any(task.generation == service.generation for task in there) or (there and not _deployed_now(service)):
+    if any(task.generation == service.generation for task in there) or (there and not _is_from_deploy(service)):
         return None
     for dependency in service.spec.depends_on:
         other = find(dependency.service)
         if other is None or other.removing:
             continue  # taken out of the app: nothing to wait for
         tasks = tasks_of(other.meta.id)
-        if (there and _switched_off(other, tasks)) or (_goes_back(service) and _outdated(dependency, other, tasks)):
+        if (there and _is_inactive(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
             continue
         if reason := _reason(service, dependency, other, tasks):
             return reason
     return None
 
 
-def _deployed_now(service: objects.Service) -> bool:
+def _is_from_deploy(service: objects.Service) -> bool:
     """Returns whether a deploy made the current version, not a restart or rollback, which affect no other service."""
     rollout = service.rollout
     if is_job(service.spec) or rollout.generation != service.generation:
@@ -66,7 +66,7 @@ def _deployed_now(service: objects.Service) -> bool:
     return not rollout.released and not rollout.back_to
 
 
-def _goes_back(service: objects.Service) -> bool:
+def _is_rollback(service: objects.Service) -> bool:
     return bool(service.rollout.back_to) and service.rollout.generation == service.generation
 
 
@@ -78,12 +78,12 @@ def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Seq
     return any(succeeded(task) and task.generation == other.generation for task in tasks)
 
 
-def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+def _is_inactive(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether the dependency is scaled to zero, fits no host or is disconnected. A service that already runs
     without it may be updated without it."""
     if any(map(kept, tasks)) and all(kept(task) for task in tasks if wanted(task)):
         return True
-    if follows_hosts(other.spec):
+    if is_global(other.spec):
         return not is_job(other.spec) and not any(wanted(task) for task in tasks)
     return other.spec.replicas == 0
 
@@ -115,5 +115,5 @@ def _reason(
         done, failed = False, ", whose new version was rolled back"
     if done:
         return ""
-    zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not follows_hosts(other.spec) else ""
+    zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""
     return f"waits until service {dependency.service} is {state}{zero}{failed}"

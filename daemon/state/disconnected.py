@@ -17,7 +17,7 @@ def kept_slots(tasks: Iterable[objects.Task]) -> set[int]:
     return slots - {task.slot for task in tasks if alive(task)} if slots else slots
 
 
-def cut_off_hosts(store: Store) -> set[str]:
+def disconnected_hosts(store: Store) -> set[str]:
     """Returns the ids of the hosts that are down with kept tasks, and of other down hosts in their zones."""
     nodes = store.table(objects.Node)
     keeping = {task.node_id for task in store.table(objects.Task).where(kept)}

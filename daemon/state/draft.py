@@ -36,7 +36,7 @@ Arguments = TypeVarTuple("Arguments")
 Keyed = tuple[tuple[str, str], objects.Task]  # a task's key in the draft, and the task
 
 CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
-WHOLE_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
+ATOMIC_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
 _MESSAGES = {kind.message.__name__: kind.message for kind in KINDS}
 
 
@@ -56,7 +56,7 @@ class Draft:
         self._changed: dict[tuple[str, str], Message | None] = {}
         self._stored: dict[tuple[str, int | None], list[Keyed]] = {}  # tasks by service and slot; None: all slots
         self._created: dict[tuple[str, int | None], list[Keyed]] = {}  # the same
-        self._unweighed: list[tuple[str, str]] = []
+        self._unmeasured: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
         self._checked: list[Message] = []
@@ -123,23 +123,23 @@ class Draft:
 
     def has_room(self, size_bytes: int) -> bool:
         """Returns whether an atomic set of changes of this size fits into the pass. Anything fits an empty draft."""
-        return not self._changed or self.size_bytes + size_bytes <= WHOLE_BYTES_MAX
+        return not self._changed or self.size_bytes + size_bytes <= ATOMIC_BYTES_MAX
 
     def isolate(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
         """Runs a step for one object. If it raises, or makes the plan too large to commit, its changes are undone, the
         object has a fault, and the result is None. Leases and room that the step took stay taken for this pass."""
         assert self._undo is None, "steps do not nest"
-        self._undo, weighed = {}, (self._bytes, self._unweighed.copy())
+        self._undo, weighed = {}, (self._bytes, self._unmeasured.copy())
 
         def run() -> T | None:
             result = step(*arguments)
-            if self._undo and (self.size_bytes > WHOLE_BYTES_MAX or len(self._changed) > OPERATIONS_MAX):
+            if self._undo and (self.size_bytes > ATOMIC_BYTES_MAX or len(self._changed) > OPERATIONS_MAX):
                 self._require_committable()
             return result
 
         def roll_back() -> None:
             self._roll_back()
-            self._bytes, self._unweighed = weighed
+            self._bytes, self._unmeasured = weighed
 
         try:
             return self.boundary.plan(owner_id, run, roll_back)
@@ -173,7 +173,7 @@ class Draft:
             known = type(stored)()
             known.CopyFrom(stored)
             self._changed[key] = known
-            self._unweighed.append(key)
+            self._unmeasured.append(key)
         found: M = known
         return found
 
@@ -182,7 +182,7 @@ class Draft:
         key = (type(fresh).__name__, meta_of(fresh).id)
         self._remember(key)
         self._changed[key] = fresh
-        self._unweighed.append(key)
+        self._unmeasured.append(key)
         if isinstance(fresh, objects.Task):
             for slot in (fresh.slot, None):
                 self._created.setdefault((fresh.service_id, slot), []).append((key, fresh))
@@ -193,7 +193,7 @@ class Draft:
         key = (type(changed).__name__, meta_of(changed).id)
         self._remember(key)
         self._changed[key] = changed
-        self._unweighed.append(key)
+        self._unmeasured.append(key)
 
     def delete(self, stored: Message) -> None:
         key = (type(stored).__name__, meta_of(stored).id)
@@ -281,12 +281,12 @@ class Draft:
     def size_bytes(self) -> int:
         """Adds up the objects that differ from the store. The newest may still change, so it is weighed again later."""
         newest = 0
-        for key in self._unweighed:
+        for key in self._unmeasured:
             after = self._changed.get(key)
             differs = after is not None and self.store.get(type(after), key[1]) != after
             newest = after.ByteSize() if after is not None and differs else 0
             self._bytes += newest
-        del self._unweighed[:-1]
+        del self._unmeasured[:-1]
         self._bytes -= newest
         return self._bytes + newest
 

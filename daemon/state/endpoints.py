@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from daemon.state import constraints
 from daemon.state.export_permission import export_of
 from daemon.state.pending_reasons import ZONE_LABEL
-from daemon.state.services import gets_traffic, network_of, wanted_of
+from daemon.state.services import gets_traffic, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import kept, wanted
 from daemon.state.templates import filled_task
@@ -148,7 +148,7 @@ def frontend_with(
         policy=service.spec.policy if service.spec.HasField("policy") else None,
         labels=service.meta.labels,
         autoscale=service.spec.autoscale if service.spec.HasField("autoscale") else None,
-        scraped=wanted_of(service),
+        scraped=metrics_to_scrape(service),
         fixed_addresses=fixed,
         http=service.spec.http if service.spec.HasField("http") else None,
         export=export,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.state.permissions import EXPORT, Ask, Asker, permissions_of, refused
+from daemon.state.permissions import EXPORT, HostAccess, Requester, permissions_of, refused
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from raft.store import Store
@@ -13,15 +13,15 @@ def has_export(service: objects.Service) -> bool:
     return service.spec.HasField("export")
 
 
-def may_export(store: Store, asker: Asker) -> bool:
-    return not refused([Ask(EXPORT)], asker, "", None, permissions_of(store))
+def may_export(store: Store, asker: Requester) -> bool:
+    return not refused([HostAccess(EXPORT)], asker, "", None, permissions_of(store))
 
 
 def export_of(store: Store, service: objects.Service) -> ExportSpec | None:
     """Returns the service's export with its ports filled in, or None if it has none or is not allowed one."""
     if not has_export(service):
         return None
-    if not may_export(store, Asker.deploying(store, service.meta.tenant, service.app, service.meta.name)):
+    if not may_export(store, Requester.deploying(store, service.meta.tenant, service.app, service.meta.name)):
         return None
     asked = service.spec.export
     return ExportSpec(ports=exported_ports(service.spec), regions=asked.regions, failover=asked.failover)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from daemon.state.cordons import comes_back
+from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.services import volume_of
 from daemon.state.task_spec import spec_of
@@ -57,7 +57,7 @@ def waits_for_holder(
     return ""
 
 
-def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> tuple[str, objects.Task | None]:
+def data_host(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
     that still holds the data."""
     before = _last_that_ran(draft, task) if task.inherits else None
@@ -66,9 +66,10 @@ def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node])
     node = nodes.get(before.node_id)
     if node is None:
         return "", None
-    if (node.state, node.availability) != (objects.NODE_STATE_READY, objects.AVAILABILITY_ACTIVE) and not comes_back(
-        node
-    ):
+    if (node.state, node.availability) != (
+        objects.NODE_STATE_READY,
+        objects.AVAILABILITY_ACTIVE,
+    ) and not is_temporarily_cordoned(node):
         return "", None
     return before.node_id, None if gone(before) else before
 

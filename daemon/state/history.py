@@ -15,7 +15,7 @@ from spec.app import DEFAULT_TENANT
 from spec.stored import WORD_OF, WORDS
 
 
-def kind_word_of(stored: Any) -> str:
+def kind_name_of(stored: Any) -> str:
     if isinstance(stored, objects.TaskFile):
         return format_file_kind(stored.kind)
     table = kind_of_message(type(stored)).table

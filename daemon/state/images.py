@@ -20,7 +20,7 @@ from runtime.images.names import normalise_reference, with_digest
 from spec.app import DEFAULT_TENANT
 from spec.maintenance.runs import has_ended
 
-EVERYWHERE_HOSTS_MAX = 32
+PREFETCH_HOSTS_MAX = 32
 IMAGES_LABEL = "images"  # of a node; "all": it fetches every image ahead in a cluster of any size
 
 
@@ -111,7 +111,7 @@ def image_names(container: objects.ContainerSpec) -> list[str]:
     return [name for name in (container.image, *(init.image for init in container.init_tasks)) if name]
 
 
-def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
+def extra_digests(container: objects.ContainerSpec) -> Iterator[str]:
     """Yields the digests that a task needs besides its own image: init tasks' images and project files."""
     for init in container.init_tasks:
         if init.image_digest:
@@ -128,7 +128,7 @@ def project_file_digests(container: objects.ContainerSpec) -> Iterator[str]:
 
 def is_on_demand(feature_level: int, host_count: int) -> bool:
     """Returns whether most hosts fetch only the images of their tasks and of those tasks' replacements."""
-    return feature_level >= MONITORING_LEVEL and host_count > EVERYWHERE_HOSTS_MAX
+    return feature_level >= MONITORING_LEVEL and host_count > PREFETCH_HOSTS_MAX
 
 
 def keeps_all_images(node: objects.Node | None) -> bool:
@@ -143,7 +143,7 @@ def next_images(service: objects.Service | None, task: objects.Task) -> list[str
     return sorted(digests_of(service).difference(digests_of(task), project_file_digests(service.spec.container)))
 
 
-def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
+def is_fetching_images(store: Store, service: objects.Service, node_id: str) -> bool:
     """Returns whether a host is still fetching, from other hosts, an image for the service's next task there.
     Project files do not count: a worker gets them only once it has the task."""
     if is_on_demand(level_of(store), len(store.table(objects.Node))):
@@ -174,7 +174,7 @@ def replaced_image(reference: str) -> str:
     )
 
 
-def unneeded(store: Store) -> list[objects.Image]:
+def unused_images(store: Store) -> list[objects.Image]:
     """Returns the images that no service, revision, task or maintenance run uses, and that no service names."""
     used, packages = images_in_use(store), packages_in_use(whole(store))
     named = {
@@ -218,4 +218,4 @@ def _of_service(service: objects.Service) -> list[tuple[str, str, str]]:
 
 
 def digests_of(user: objects.Service | objects.Revision | objects.Task) -> set[str]:
-    return {user.image_digest, *further_digests(spec_of_any(user).container)} - {""}
+    return {user.image_digest, *extra_digests(spec_of_any(user).container)} - {""}

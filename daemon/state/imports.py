@@ -20,7 +20,7 @@ IMPORT_VIP = objects.Lease.KIND_IMPORT_VIP
 LEASES_AT_ONCE_MAX = 500
 
 
-def has_calls(region: Region) -> bool:
+def is_routable(region: Region) -> bool:
     """Returns whether calls pass to and from the region. They still do while its leader is silent."""
     return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
 
@@ -36,7 +36,7 @@ def region_items(store: Store) -> dict[str, HostItem]:
     if is_rehearsal(store):
         return {}
     items, vips = [], {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
-    for region in store.table(Region).where(has_calls):
+    for region in store.table(Region).where(is_routable):
         name, report = region.meta.name, region.report
         peer = PeerRegion(
             name=name,
@@ -56,7 +56,7 @@ def region_items(store: Store) -> dict[str, HostItem]:
 def plan_import_addresses(draft: Draft) -> None:
     """Takes a bounded step toward one address lease per import. If the pool is full, an import waits unnamed."""
     pool, leases = LeasePool(draft.store), _leases(draft.store)
-    regions = draft.store.table(Region).where(has_calls)
+    regions = draft.store.table(Region).where(is_routable)
     wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
     for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:
         draft.delete(leases[holder])

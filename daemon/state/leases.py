@@ -127,7 +127,8 @@ class LeasePool:
         found = self._address(block, 2, "address", objects.Lease.KIND_TASK_ADDRESS, task_id)
         if found is None:
             raise Refused(
-                f"no address is left on {node.meta.name}: all {task_addresses(node)} of its block {block} are taken "
+                f"no address is left on {node.meta.name}: all {task_address_count(node)} of its block {block} "
+                "are taken "
                 "by tasks that run there or are being cleaned up",
                 Kind.EXHAUSTED,
             )
@@ -242,7 +243,7 @@ def port_of_lease(name: str) -> PortLease:
     return PortLease((protocol, int(number), said.get("at", "")), said.get("host", ""))
 
 
-def task_addresses(node: objects.Node) -> int:
+def task_address_count(node: objects.Node) -> int:
     """Returns how many tasks the node's block has addresses for."""
     if not node.network.block:
         return 0

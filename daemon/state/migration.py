@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from daemon.state.draft import Draft
 from daemon.state.task_steps import create_task, stop_task
-from daemon.state.tasks import assigned, ended, ending, serving
+from daemon.state.tasks import assigned, end_reason, ended, serving
 from proto import objects_pb2 as objects
 from spec.words import duration_text
 
@@ -19,7 +19,7 @@ READY_MS_MAX = 300_000  # after which a move is given up
 GIVEN_UP_MAX = 100
 
 
-def wanted_at_all(cluster: objects.Cluster) -> bool:
+def is_rebalancing_enabled(cluster: objects.Cluster) -> bool:
     """Returns whether rebalancing was requested or may start automatically."""
     return cluster.rebalancing.asked or cluster.rebalancing.after_return or cluster.rebalance.automatic
 
@@ -31,18 +31,18 @@ def begin_move(draft: Draft, service: objects.Service, slot: int, target: object
     return task
 
 
-def moves(task: objects.Task) -> bool:
+def is_move(task: objects.Task) -> bool:
     """Returns whether the task was created by a move, finished or not."""
     return task.HasField("move")
 
 
-def gave_up(draft: Draft, newest: objects.Task, older: Sequence[objects.Task]) -> bool:
+def abandon_failed_move(draft: Draft, newest: objects.Task, older: Sequence[objects.Task]) -> bool:
     """Stops a moving task that cannot take over while an older one serves, and returns whether it did."""
-    if not moves(newest) or serving(newest) or not any(serving(task) for task in older):
+    if not is_move(newest) or serving(newest) or not any(serving(task) for task in older):
         return False
     late_unix_ms = newest.meta.created_unix_ms + READY_MS_MAX
     if ended(newest):
-        why = ending(newest)
+        why = end_reason(newest)
     elif not assigned(newest) and newest.status.message:
         why = newest.status.message
     elif late_unix_ms <= draft.now_unix_ms:

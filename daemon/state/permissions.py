@@ -39,7 +39,7 @@ PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
 LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed by default, until an operator restricts them
 # As `fairway allow` calls them.
-WORDS: dict[Permission.Kind.ValueType, str] = {
+KIND_NAMES: dict[Permission.Kind.ValueType, str] = {
     MOUNT: "mount",
     DEVICE: "device",
     PRIVILEGED: "privileged",
@@ -55,7 +55,7 @@ WORDS: dict[Permission.Kind.ValueType, str] = {
 
 
 @dataclass(frozen=True)
-class Asker:
+class Requester:
     """Identifies the service whose tasks need a permission."""
 
     tenant: str
@@ -65,11 +65,11 @@ class Asker:
     strict: bool = False  # every limit is on, also with ANY_SCOPE
 
     @classmethod
-    def of(cls, task: objects.Task) -> Asker:
+    def of(cls, task: objects.Task) -> Requester:
         return cls(task.meta.tenant, task.app, permitted_as(task.service, spec_of(task)), task.permission_scope)
 
     @classmethod
-    def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Asker:
+    def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
         """Returns the asker for any caller's deploy. daemon/access/privileged_services.py is stricter with
         non-admins."""
         strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
@@ -88,7 +88,7 @@ def permitted_as(name: str, spec: objects.ServiceSpec) -> str:
 
 
 @dataclass(frozen=True)
-class Ask:
+class HostAccess:
     """Describes one kind of host access that needs a permission."""
 
     kind: Permission.Kind.ValueType
@@ -114,12 +114,12 @@ class Ask:
             EXPORT: "be exported to other regions",
         }[self.kind] + (f", {self.why}" if self.why else "")
 
-    def command(self, asker: Asker, node: str = "") -> str:
+    def command(self, asker: Requester, node: str = "") -> str:
         """Returns the command that allows this access, ready to paste into a shell."""
         if self.ceiling:
             return f"fairway tenant update {asker.tenant} {self.ceiling}"
         target = f"{asker.app}/{asker.service}"
-        parts = ["fairway", "allow", WORDS[self.kind]]
+        parts = ["fairway", "allow", KIND_NAMES[self.kind]]
         if self.kind in PATHS:
             parts.append(shlex.quote(self.value))
             parts += ["--read-only"] if self.kind == MOUNT and not self.writable else []
@@ -133,42 +133,42 @@ class Ask:
         return " ".join([*parts, *(["--node", node] if node else [])])
 
 
-def covers(one: Ask, other: Ask) -> bool:
+def covers(one: HostAccess, other: HostAccess) -> bool:
     """Returns whether a permission for the mount `one` also allows the mount `other`."""
     return one.kind == other.kind == MOUNT and is_below(other.value, one.value) and one.writable >= other.writable
 
 
-def asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
+def required_access(spec: objects.ContainerSpec) -> tuple[HostAccess, ...]:
     """Returns the host access that a container needs, without duplicates, in the order shown to users."""
     return tuple(dict.fromkeys(_asks(spec)))
 
 
-def _asks(spec: objects.ContainerSpec) -> Iterator[Ask]:
+def _asks(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
     for mount in spec.mounts:
         if mount.kind == objects.Mount.KIND_BIND and not (is_harmless(mount.source) or is_docker_socket(mount.source)):
-            yield Ask(MOUNT, clean_path(mount.source), not mount.read_only)
+            yield HostAccess(MOUNT, clean_path(mount.source), not mount.read_only)
         elif mount.kind == objects.Mount.KIND_REMOTE:
-            yield from (Ask(MOUNT, name, not mount.read_only) for name in remote_names(mount))
+            yield from (HostAccess(MOUNT, name, not mount.read_only) for name in remote_names(mount))
     if spec.privileged:
-        yield Ask(PRIVILEGED)
+        yield HostAccess(PRIVILEGED)
     else:
         for device in spec.devices:
-            yield Ask(DEVICE, clean_path(device.source))
+            yield HostAccess(DEVICE, clean_path(device.source))
         if spec.device_rules:  # a number may be that of any device
-            yield Ask(DEVICE, "/dev")
+            yield HostAccess(DEVICE, "/dev")
         for name in _capabilities(spec):
-            yield Ask(CAPABILITY, name)
+            yield HostAccess(CAPABILITY, name)
         if spec.seccomp_profile or spec.apparmor_profile:
-            yield Ask(UNCONFINED)
+            yield HostAccess(UNCONFINED)
     for value in log_receivers.of_the_host(spec.logging):
-        yield Ask(LOG_RECEIVER, value)
+        yield HostAccess(LOG_RECEIVER, value)
     for kind, wanted in (
         (HOST_NETWORK, spec.host_network),
         (HOST_PROCESSES, spec.host_processes or spec.host_cgroups),
         (HOST_IPC, spec.host_ipc),
     ):
         if wanted:
-            yield Ask(kind)
+            yield HostAccess(kind)
 
 
 def _capabilities(spec: objects.ContainerSpec) -> Iterator[str]:
@@ -199,12 +199,12 @@ def confines(cluster: objects.Cluster) -> bool:
 
 
 def refused(
-    asked: Iterable[Ask],
-    asker: Asker,
+    asked: Iterable[HostAccess],
+    asker: Requester,
     node_id: str,
     own: objects.HostPermissions | None,
     permissions: Iterable[Permission],
-) -> list[Ask]:
+) -> list[HostAccess]:
     """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
     host has not reported that, and is left to check for itself whatever it could allow."""
     here = [each for each in permissions if applies(each, asker, node_id)]
@@ -212,13 +212,15 @@ def refused(
     return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
 
 
-def refused_on(node: objects.Node, asked: Iterable[Ask], asker: Asker, permissions: Iterable[Permission]) -> list[Ask]:
+def refused_on(
+    node: objects.Node, asked: Iterable[HostAccess], asker: Requester, permissions: Iterable[Permission]
+) -> list[HostAccess]:
     """Calls `refused` with the permissions that the host has reported."""
     own = node.description.permissions if node.description.HasField("permissions") else None
     return refused(asked, asker, node.meta.id, own, permissions)
 
 
-def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
+def applies(permission: Permission, asker: Requester, node_id: str) -> bool:
     """Returns whether the permission applies to tasks of that service on that host."""
     return (
         permission.node_id in ("", node_id)
@@ -237,22 +239,24 @@ def scope_on(
     tenant = task.meta.tenant
     if tenant not in strictness and not any(each.delegated for each in permissions):
         return ANY_SCOPE
-    asked, delegated = reachable_asks(spec_of(task).container), replace(Asker.of(task), scope=DELEGATED_SCOPE)
+    asked, delegated = reachable_access(spec_of(task).container), replace(Requester.of(task), scope=DELEGATED_SCOPE)
     if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 
 
-def reachable_asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
-    """Returns `asks` plus mounts of Docker's socket, which a task gets if allowed and otherwise runs without."""
+def reachable_access(spec: objects.ContainerSpec) -> tuple[HostAccess, ...]:
+    """Returns `required_access` plus mounts of Docker's socket, which a task gets only if they are allowed."""
     binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
     sockets = (
-        Ask(MOUNT, clean_path(each.source), not each.read_only) for each in binds if is_docker_socket(each.source)
+        HostAccess(MOUNT, clean_path(each.source), not each.read_only)
+        for each in binds
+        if is_docker_socket(each.source)
     )
-    return (*asks(spec), *sockets)
+    return (*required_access(spec), *sockets)
 
 
-def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
+def _allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
     same = [each for each in here if each.kind == ask.kind]
     if ask.kind in LIMITED and not strict and not any(each.limit for each in same):
         return True
@@ -266,7 +270,7 @@ def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permissio
     return any(is_below(ask.value, path) for path in paths)
 
 
-def _covers(permission: Permission, ask: Ask) -> bool:
+def _covers(permission: Permission, ask: HostAccess) -> bool:
     if permission.kind in PATHS:
         return is_below(ask.value, permission.value) and not (permission.read_only and ask.writable)
     if permission.kind == ADDRESS:

@@ -112,12 +112,16 @@ class PortLeases:
         held: dict[tuple[str, int], list[tuple[str, PortLease]]] = {}
         for lease in self._store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
             port = port_of_lease(lease.meta.name)
-            if port.port[:2] not in wanted or lease.holder_id in deployed or self._lets_go(lease.holder_id, leaving):
+            if (
+                port.port[:2] not in wanted
+                or lease.holder_id in deployed
+                or self._releases_port(lease.holder_id, leaving)
+            ):
                 continue
             held.setdefault(port.port[:2], []).append((lease.holder_id, port))
         return held
 
-    def _lets_go(self, holder_id: str, leaving: Set[str]) -> bool:
+    def _releases_port(self, holder_id: str, leaving: Set[str]) -> bool:
         holder = self._store.get(objects.Service, holder_id)
         if holder is None:  # another tenant's service keeps its lease until it is gone
             return holder_id not in whole(self._store).table(objects.Service)

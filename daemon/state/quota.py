@@ -60,11 +60,11 @@ class Use(NamedTuple):
     def plus(self, other: Use) -> Use:
         return Use._make(map(operator.add, self, other))
 
-    def beyond(self, other: Use) -> Use:
+    def minus(self, other: Use) -> Use:
         """Returns this usage minus `other`."""
         return Use._make(map(operator.sub, self, other))
 
-    def or_more(self, other: Use) -> Use:
+    def max_with(self, other: Use) -> Use:
         return Use._make(map(max, self, other))
 
 
@@ -99,7 +99,7 @@ class Quotas:
         if quota is None:
             return ""
         slot = self._slots.get(_key(task), NOTHING)
-        more = slot.or_more(use_of(task)).beyond(slot)
+        more = slot.max_with(use_of(task)).minus(slot)
         return "; ".join(_task_problems(task.meta.tenant, quota, self._used[task.meta.tenant], more))
 
     def take(self, task: objects.Task) -> None:
@@ -110,10 +110,10 @@ class Quotas:
             return
         key = _key(task)
         slot = self._slots.get(key, NOTHING)
-        larger = slot.or_more(use_of(task))
+        larger = slot.max_with(use_of(task))
         self._log.append((tenant, key, slot, used))
         self._slots[key] = larger
-        self._used[tenant] = used.plus(larger.beyond(slot))
+        self._used[tenant] = used.plus(larger.minus(slot))
 
     def undo(self, taken_count: int) -> None:
         """Rolls back to an earlier `taken_count`."""
@@ -124,11 +124,11 @@ class Quotas:
 
 def use_of(task: objects.Task) -> Use:
     """Returns the usage of one task."""
-    asked = use_by(spec_of(task).resources)
+    asked = requested_use(spec_of(task).resources)
     return asked._replace(devices=len(task.devices)) if task.devices else asked
 
 
-def use_by(resources: objects.Resources) -> Use:
+def requested_use(resources: objects.Resources) -> Use:
     """Returns the usage of a task that is not placed yet. A request for all of a host's devices counts as one."""
     return Use(
         1,
@@ -145,7 +145,7 @@ def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
     slots: dict[Key, Use] = {}
     for task in tasks:
         if assigned(task) and not ended(task):
-            slots[_key(task)] = slots.get(_key(task), NOTHING).or_more(use_of(task))
+            slots[_key(task)] = slots.get(_key(task), NOTHING).max_with(use_of(task))
     return reduce(Use.plus, slots.values(), NOTHING)
 
 

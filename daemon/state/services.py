@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from daemon.node.host.conditions import barring
+from daemon.node.host.conditions import blocking_conditions
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.task_spec import spec_of_any
@@ -18,7 +18,7 @@ from raft.store import Store
 from spec.service import SERVICE
 
 _JOBS = (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB)
-_FOLLOWING = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
+_GLOBAL_KINDS = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
 
 ONCE_SUFFIX = "-run-"  # between a service's name and the unique suffix of a `fairway run` job
 
@@ -28,14 +28,14 @@ def is_job(spec: objects.ServiceSpec) -> bool:
     return spec.kind in _JOBS
 
 
-def follows_hosts(spec: objects.ServiceSpec) -> bool:
+def is_global(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service is global: it has one task per host, rather than a number of replicas."""
-    return spec.kind in _FOLLOWING
+    return spec.kind in _GLOBAL_KINDS
 
 
 def has_own_volumes(spec: objects.ServiceSpec) -> bool:
     """Returns whether each slot has named volumes of its own."""
-    return follows_hosts(spec) or spec.HasField("stateful")
+    return is_global(spec) or spec.HasField("stateful")
 
 
 def is_ordered(spec: objects.ServiceSpec) -> bool:
@@ -52,7 +52,7 @@ def slots_of(
     service: objects.Service, nodes: Mapping[str, objects.Node], tasks: Sequence[objects.Task] = ()
 ) -> Collection[int]:
     """Returns the slots that should have a task, given the service's current tasks."""
-    if not follows_hosts(service.spec):
+    if not is_global(service.spec):
         return range(1, service.spec.replicas + 1)
     there = {task.slot for task in tasks if alive(task) and assigned(task)}
     away = {task.node_id for task in tasks if kept(task)}
@@ -67,18 +67,18 @@ def slots_of(
 
 def closed_slots(service: objects.Service, nodes: Mapping[str, objects.Node]) -> dict[int, str]:
     """Returns the slots of a global service whose host accepts no new task now, each with the host's name."""
-    if not follows_hosts(service.spec):
+    if not is_global(service.spec):
         return {}
     return {node.network.ordinal: node.meta.name for node in nodes.values() if not takes_tasks(node)}
 
 
-def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
+def desired_running_count(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
     """Returns how many of a service's tasks should be running now, not counting those that have completed."""
     if service.removing or is_job(service.spec):
         return 0
     there = [task for task in tasks if wanted(task)]
     done = {task.slot for task in there if done_well(task)}
-    if follows_hosts(service.spec):
+    if is_global(service.spec):
         return len({task.slot for task in there} - done)
     return service.spec.replicas - len({slot for slot in done if slot <= service.spec.replicas})
 
@@ -94,9 +94,9 @@ def _ordinal(node: objects.Node) -> tuple[int]:
     return (node.network.ordinal,)
 
 
-def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.Node]) -> str:
+def slot_removal_reason(service: objects.Service, slot: int, nodes: Mapping[str, objects.Node]) -> str:
     """Returns why a slot should no longer have a task."""
-    if not follows_hosts(service.spec):
+    if not is_global(service.spec):
         return f"scaled down to {service.spec.replicas}"
     for node in nodes.values():
         if node.network.ordinal != slot:
@@ -112,7 +112,7 @@ def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.No
 
 def takes_tasks(node: objects.Node) -> bool:
     """Returns whether the scheduler gives the host new tasks now."""
-    return _may_have(node, has_one=False) and not barring(node)
+    return _may_have(node, has_one=False) and not blocking_conditions(node)
 
 
 def _may_have(node: objects.Node, has_one: bool) -> bool:
@@ -146,7 +146,7 @@ def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, na
     return store.table(objects.Volume).unique("name", (tenant, app, name))
 
 
-def called(part: Part) -> str:
+def external_name(part: Part) -> str:
     """Returns the name by which other apps' Compose files refer to a network or volume."""
     return part.shared_name or f"{part.app}_{part.meta.name}"
 
@@ -199,14 +199,14 @@ def kept_until_unix_ms(service: objects.Service) -> int | None:
 _PARTS = ("container", "resources")
 
 
-_QUIET = [target.split(".") for target in SERVICE.without_restarts()]
+_NO_RESTART_FIELDS = [target.split(".") for target in SERVICE.without_restarts()]
 
 
-def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
+def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     """Returns the part of a spec that tasks depend on. If two versions agree in it, no task is replaced."""
     copy = objects.ServiceSpec()
     copy.CopyFrom(spec)
-    for first, *rest in _QUIET:
+    for first, *rest in _NO_RESTART_FIELDS:
         if first in _PARTS:
             getattr(copy, first).ClearField(rest[0])
         else:
@@ -224,7 +224,7 @@ def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     return copy
 
 
-def key_of(metric: objects.ScrapedMetric) -> bytes:
+def metric_key(metric: objects.ScrapedMetric) -> bytes:
     """Returns a key that identifies a metric regardless of its target value."""
     plain = objects.ScrapedMetric()
     plain.CopyFrom(metric)
@@ -232,21 +232,21 @@ def key_of(metric: objects.ScrapedMetric) -> bytes:
     return plain.SerializeToString(deterministic=True)
 
 
-def wanted_of(service: objects.Service) -> list[objects.ScrapedMetric]:
+def metrics_to_scrape(service: objects.Service) -> list[objects.ScrapedMetric]:
     """Returns the distinct metrics to scrape: the autoscaler's, and a canary check's during a rollout."""
     found: dict[bytes, objects.ScrapedMetric] = {}
     metrics: list[objects.ScrapedMetric] = []
     if service.spec.autoscale.HasField("metric"):
         metrics.append(service.spec.autoscale.metric)
-    if is_checked(service):
+    if has_active_canary_check(service):
         check = service.spec.rollout.check
         metrics += [check.metric, *([check.of] if check.HasField("of") else [])]
     for metric in metrics:
-        found.setdefault(key_of(metric), metric)
+        found.setdefault(metric_key(metric), metric)
     return list(found.values())
 
 
-def is_checked(service: objects.Service) -> bool:
+def has_active_canary_check(service: objects.Service) -> bool:
     """Returns whether a rollout is in progress whose next step depends on its tasks' metrics."""
     rollout = service.rollout
     if not service.spec.rollout.HasField("check") or service.removing:

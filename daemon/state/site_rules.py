@@ -83,7 +83,7 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
     if before is not None and before.public_address and not node.public_address:
         _check_not_last(store, node)
     _check_private(store, node)
-    if hidden := _hidden_voters(store, node):
+    if hidden := _unreachable_voters(store, node):
         mends = has_voter_role(node) and node.public_address and before is not None and zone_of(before) == zone_of(node)
         if mends or (is_stretched(cluster) and not has_voter_role(node)):
             return cluster
@@ -168,7 +168,7 @@ def _check_private(store: Store, node: objects.Node) -> None:
         )
 
 
-def _hidden_voters(store: Store, node: objects.Node) -> list[str]:
+def _unreachable_voters(store: Store, node: objects.Node) -> list[str]:
     """Returns the names of the voters without a public address once `node` is stored, if voters span several zones.
     Consensus must not depend on a relay that consensus chooses."""
     others = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]

@@ -22,22 +22,22 @@ from spec.volumes.storage import (
 )
 from spec.words import bytes_text
 
-_ANEW = "export its data and import them into a new volume"
+_REIMPORT_ADVICE = "export its data and import them into a new volume"
 
 
 def is_convertible(storage: Storage) -> bool:
     return driver_of(storage) in (LOCAL, IMAGE)
 
 
-def _how_to_get(volume: Volume, had: Storage, asked: Storage) -> str:
+def _conversion_advice(volume: Volume, had: Storage, asked: Storage) -> str:
     """Returns advice for a change that needs the data to be copied."""
     if not is_convertible(had) or not is_convertible(asked):
-        return _ANEW
+        return _REIMPORT_ADVICE
     words = ["fairway volume convert", full_name(volume), "--driver", driver_of(asked), *options_of(asked)]
     return f"convert it with its data, and deploy again: {' '.join(words)}"
 
 
-def fixed_difference(had: Storage, asked: Storage) -> str:
+def immutable_difference(had: Storage, asked: Storage) -> str:
     """Returns the first option that differs and cannot change in place; empty if there is none."""
     fixed = {
         "driver": (driver_of(had), driver_of(asked)),
@@ -60,7 +60,7 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
         driver = kind_words(volume.storage)
         words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
         if can is Can.SNAPSHOT:
-            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {_ANEW}"
+            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {_REIMPORT_ADVICE}"
         raise Refused(words, Kind.NOT_POSSIBLE)
 
 
@@ -69,7 +69,11 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     require(draft, volume, Can.GROW, "grow")
     name, more = full_name(volume), size_bytes - volume.storage.size_bytes
     if more < 0:
-        way = "`fairway volume convert` copies it to a smaller one" if is_convertible(volume.storage) else _ANEW
+        way = (
+            "`fairway volume convert` copies it to a smaller one"
+            if is_convertible(volume.storage)
+            else _REIMPORT_ADVICE
+        )
         raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
     for node, pool in _pools_of(draft, volume):
         if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
@@ -93,8 +97,8 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
         return []
     if volume.HasField("conversion"):
         raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
-    way = _how_to_get(named or volume, had, asked)
-    if key := fixed_difference(had, asked):
+    way = _conversion_advice(named or volume, had, asked)
+    if key := immutable_difference(had, asked):
         raise Refused(f"{name} exists, so its {key} cannot change; {way}", Kind.NOT_POSSIBLE)
     if asked.copies and Can.REPLICATE not in capabilities(had):
         raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way}", Kind.NOT_POSSIBLE)

@@ -16,7 +16,7 @@ from spec.zones import is_kept
 
 HISTORY_PER_SLOT_MAX = 3
 DESIRED_MESSAGE_CHARACTERS_MAX = 300
-KEPT_WORDS = "; the task is kept, and may still be running there"
+KEPT_SUFFIX = "; the task is kept, and may still be running there"
 
 
 def create_task(
@@ -68,7 +68,7 @@ def stop_task(draft: Draft, task: objects.Task, why: str) -> None:
         request_stop(draft.edit(task), why)
 
 
-def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = "") -> None:
+def stop_and_replace(draft: Draft, task: objects.Task, why: str, inherits: str = "") -> None:
     """Stops a task that cannot be replaced first. Its successor is of the same version."""
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
@@ -85,7 +85,7 @@ def request_stop(task: objects.Task, why: str) -> None:
     task.desired_message = why[:DESIRED_MESSAGE_CHARACTERS_MAX]
 
 
-def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
+def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
     """Marks the tasks of down hosts as lost, though their containers may still run. Those of removed hosts are also
     released."""
     for task in tasks:
@@ -98,11 +98,15 @@ def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes:
             if not ended(task):
                 mark_lost(draft.edit(task), "its host was removed from the cluster")
             release_task(draft, task)
-        elif node.state == objects.NODE_STATE_DOWN and not ended(task) and not waits_for(task, node, draft.now_unix_ms):
+        elif (
+            node.state == objects.NODE_STATE_DOWN
+            and not ended(task)
+            and not waits_for_host(task, node, draft.now_unix_ms)
+        ):
             lose_with_host(draft.edit(task), node)
 
 
-def waits_for(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
+def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
     if is_kept(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
         return False  # it waits for longer, and holds up nothing
@@ -115,7 +119,7 @@ def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = Fal
     if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
         task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
         task.absence.kept = is_kept(spec_of(task))
-    mark_lost(task, f"host {node.meta.name} is down{KEPT_WORDS if task.absence.kept else ''}")
+    mark_lost(task, f"host {node.meta.name} is down{KEPT_SUFFIX if task.absence.kept else ''}")
 
 
 def mark_lost(task: objects.Task, why: str) -> None:
@@ -134,7 +138,7 @@ def release_task(draft: Draft, task: objects.Task) -> None:
     draft.edit(task).address = ""
 
 
-def forget_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
+def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
     """Deletes the records of ended and cleaned-up tasks, except the newest few of each slot in `slots_kept`.
 
     Anonymous volumes are deleted with the record of their last task, so failed starts must not push that out.

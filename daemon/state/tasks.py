@@ -17,9 +17,9 @@ from spec.words import duration_text
 ENDED_STATES = frozenset(
     {objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST},
 )
-_OF_THE_HOST = ("/etc/", "/dev/", "/proc/", "/sys/", "/run/", "/var/run/")
+_SYSTEM_PATHS = ("/etc/", "/dev/", "/proc/", "/sys/", "/run/", "/var/run/")
 SETTLE_MS = 1_000  # a replacement without a health check is relied on only after running this long
-SETTLE_SAID_MS = 300  # the same, if the service has update settings, which handle later failures
+SETTLE_WITH_UPDATE_MS = 300  # the same, if the service has update settings, which handle later failures
 
 
 def ended(task: objects.Task) -> bool:
@@ -87,7 +87,7 @@ def settled_at_unix_ms(task: objects.Task) -> int | None:
         return None
     if task.status.health == objects.HEALTH_HEALTHY:
         return 0
-    return task.meta.updated_unix_ms + (SETTLE_SAID_MS if spec_of(task).HasField("update") else SETTLE_MS)
+    return task.meta.updated_unix_ms + (SETTLE_WITH_UPDATE_MS if spec_of(task).HasField("update") else SETTLE_MS)
 
 
 def settled(task: objects.Task, now_unix_ms: int) -> bool:
@@ -106,7 +106,7 @@ def data_mounts(spec: objects.ServiceSpec) -> list[str]:
             if mount.kind == objects.Mount.KIND_BIND
             and not mount.read_only
             and not mount.source.endswith(".sock")
-            and not mount.source.startswith(_OF_THE_HOST)
+            and not mount.source.startswith(_SYSTEM_PATHS)
         }
     )
 
@@ -147,7 +147,7 @@ class Restart:
     message: str
 
 
-def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
+def next_restart(task: objects.Task, now_unix_ms: int) -> Restart | None:
     """Returns the restart that an ended task's policy calls for, or None if its slot is done.
 
     A lost task is replaced at once: its host failed, not the task. A run longer than the policy's window resets the
@@ -161,17 +161,17 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
     if policy.condition == objects.RestartPolicy.CONDITION_ON_FAILURE and succeeded(task):
         return None
     attempt = 1 if ran_for_ms(task) >= (policy.window_ms or WINDOW_MS_DEFAULT) else task.attempt + 1
-    return _again(task, attempt, now_unix_ms)
+    return _schedule_restart(task, attempt, now_unix_ms)
 
 
-def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
+def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
     policy = spec_of(task).restart
     if task.status.HasField("disk_stop"):  # it would fill this disk again, or that of the next host
         return None
     if task.status.end_unseen or task.status.fenced_volume_id:
         # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
-        waits = f"waits {duration_text(delay_ms)} before the next try: {ending(task)}"
+        waits = f"waits {duration_text(delay_ms)} before the next try: {end_reason(task)}"
         return Restart(now_unix_ms + delay_ms, task.attempt, waits)
     if policy.max_attempts and attempt > policy.max_attempts:
         return None
@@ -179,11 +179,11 @@ def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None
     return Restart(
         now_unix_ms + delay_ms,
         attempt,
-        f"waits {duration_text(delay_ms)} before the next try, number {attempt} in a row: {ending(task)}",
+        f"waits {duration_text(delay_ms)} before the next try, number {attempt} in a row: {end_reason(task)}",
     )
 
 
-def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
+def next_job_retry(task: objects.Task, now_unix_ms: int) -> Restart | None:
     """Returns the retry for a job's failed task, or None if its attempts are used up.
 
     Every failure counts, however long the task ran. A lost task does not count, and is replaced at once.
@@ -193,7 +193,7 @@ def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
         return None
     if task.status.state == objects.TASK_STATE_LOST:
         return Restart(0, task.attempt, "")
-    return _again(task, task.attempt + 1, now_unix_ms)
+    return _schedule_restart(task, task.attempt + 1, now_unix_ms)
 
 
 def backoff_ms(first_ms: int, attempt: int) -> int:
@@ -201,7 +201,7 @@ def backoff_ms(first_ms: int, attempt: int) -> int:
     return delay_after(attempt, first_ms, max(first_ms, DELAY_MS_MAX))
 
 
-def ending(task: objects.Task) -> str:
+def end_reason(task: objects.Task) -> str:
     """Returns a message that says how the task ended."""
     status = task.status
     if status.out_of_memory:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 
-from daemon.state.claims import claim_folder, copy_on, grant, note_failure, unbind, whole_copies
-from daemon.state.companions import shares
+from daemon.state.claims import claim_folder, complete_copies, copy_on, grant, note_failure, unbind
+from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts, uses_external, volume_of
+from daemon.state.services import is_global, uses_external, volume_of
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, gone, named_volumes
 from daemon.state.volumes import spec_of_slot, uses
@@ -56,7 +56,7 @@ class Group:
         """Returns why the group cannot leave its host, or "". `by_itself` means automatically, in a drain or a
         failure."""
         for service in self.services.values():
-            if follows_hosts(service.spec) or shares(service.spec):
+            if is_global(service.spec) or is_companion(service.spec):
                 return f"the tasks of {service.meta.name} are bound to their hosts"
         for each in self.volumes:
             if Can.MOVE not in capabilities(each.storage):
@@ -102,7 +102,7 @@ class Group:
     def has_data(self, node_id: str) -> bool:
         """Returns whether that host could take over."""
         return all(
-            Can.ATTACH in capabilities(each.storage) or any(copy.node_id == node_id for copy in whole_copies(each))
+            Can.ATTACH in capabilities(each.storage) or any(copy.node_id == node_id for copy in complete_copies(each))
             for each in self.volumes
         )
 

@@ -15,7 +15,7 @@ from daemon.state.backups import policy_of
 from daemon.state.claims import grant, needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import own_volume_refusal
-from daemon.state.services import follows_hosts, has_own_volumes
+from daemon.state.services import has_own_volumes, is_global
 from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
 from daemon.state.tasks import gone, named_volumes
 from daemon.state.tenants import host_refusal
@@ -61,7 +61,7 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
                 backup=policy_of(template),
             )
         )
-    if volume.node_id and volume.node_id not in nodes and follows_hosts(spec_of(task)) and not needs_claim(volume):
+    if volume.node_id and volume.node_id not in nodes and is_global(spec_of(task)) and not needs_claim(volume):
         draft.edit(volume).node_id = ""  # the host is gone with what it held, and another has its ordinal
     return draft.get(objects.Volume, volume.meta.id)
 
@@ -99,7 +99,7 @@ def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
     return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
 
 
-def off_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
+def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
     """Returns a task's volumes as the scheduler should see them. If all those on lost hosts still have their initial
     content, they can be recreated elsewhere, and are returned as copies without a host."""
     lost = [

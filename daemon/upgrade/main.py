@@ -11,7 +11,7 @@ from types import FrameType
 
 from daemon.node.process.systemd import booted
 from daemon.operations.upgrade import package, service
-from daemon.operations.upgrade.trial import ENDING_SIGNALS, NotBack, say, switch
+from daemon.operations.upgrade.trial import ENDING_SIGNALS, RollbackFailed, print_line, switch
 from daemon.operations.upgrade.versions import NotUpgraded, Versions
 
 EXIT_NOT_UPGRADED = 1
@@ -31,14 +31,14 @@ def main() -> int:
         with versions.locked():
             name = _upgrade(versions, arguments)
     except (NotUpgraded, OSError) as error:
-        say(f"not upgraded: {error}")
-        return EXIT_NOT_BACK if isinstance(error, NotBack) else EXIT_NOT_UPGRADED
+        print_line(f"not upgraded: {error}")
+        return EXIT_NOT_BACK if isinstance(error, RollbackFailed) else EXIT_NOT_UPGRADED
     if arguments.sha256 and not arguments.no_restart and booted() and package.known_to_dpkg():
         try:
             package.register(arguments.package)
         except (NotUpgraded, OSError) as error:
-            say(f"warning: {error}. The new build runs; install the package with apt to update unit and manual")
-    say(f"this host has Fairway {name}")
+            print_line(f"warning: {error}. The new build runs; install the package with apt to update unit and manual")
+    print_line(f"this host has Fairway {name}")
     return 0
 
 
@@ -51,7 +51,7 @@ def _upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
     if arguments.unpacked:
         build = package.copy(arguments.package, versions)
     else:
-        say("checking and unpacking the package")
+        print_line("checking and unpacking the package")
         build = package.unpack(arguments.package.absolute(), arguments.sha256.removeprefix("sha256:").lower(), versions)
     if running is None or arguments.no_restart or running.build == build.folder == before:
         versions.try_out(build.folder)

@@ -23,7 +23,7 @@ from daemon.server.api.host.images import ImagesApi
 from daemon.server.api.host.secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
-from daemon.workloads.images.blob_sending import BlobSending
+from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
 
@@ -46,9 +46,9 @@ def images(parts: Parts) -> Iterator[Feature]:
     def may_read_files(node_id: str, digest: str) -> bool:
         if voter is not None:
             return project_file_access.may_read(voter.store, node_id, digest)
-        return project_file_access.votes(parts.view.node(node_id))
+        return project_file_access.is_voter(parts.view.node(node_id))
 
-    blobs = BlobSending(store, config.images.send_bytes_per_second_max, may_read_files)
+    blobs = BlobSender(store, config.images.send_bytes_per_second_max, may_read_files)
     yield Feature(host_handlers=[ImagesApi(blobs, parts.images)])
     if (own := parts.voter_parts) is not None:
         pulls = own.pulls

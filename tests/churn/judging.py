@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from daemon.monitoring.history.summaries import KEEPERS
+from daemon.monitoring.history.summaries import SUMMARY_REPLICAS
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
 from net.firewall.rules import GONE_MAX
 from raft.settings import RaftSettings
@@ -69,8 +69,8 @@ def leaks(first: Inventory, now: Inventory, slots: int) -> list[str]:
         GONE_ELEMENTS: len(now.hosts) * 2 * GONE_MAX,  # for IPv4 and IPv6
         LOG_ENTRIES: voters * 2 * RaftSettings.log_entries_kept_max,
         DATABASE_BYTES: voters * DATABASE_BYTES_MAX,
-        SUMMARY_DESCRIPTORS: len(now.hosts) * KEEPERS * FILES_PER_DATABASE,
-        SUMMARY_FILES: len(now.hosts) * (KEEPERS * FILES_PER_DATABASE + 1),  # and their folder
+        SUMMARY_DESCRIPTORS: len(now.hosts) * SUMMARY_REPLICAS * FILES_PER_DATABASE,
+        SUMMARY_FILES: len(now.hosts) * (SUMMARY_REPLICAS * FILES_PER_DATABASE + 1),  # and their folder
     }
     found = [
         f"fairwayd of {host} has ended and was started again"

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 
-from daemon.state.services import follows_hosts
+from daemon.state.services import is_global
 from lab.cluster import Lab
 from proto import objects_pb2 as objects
 from tests.disorder import stored
@@ -33,7 +33,7 @@ class Order:
         services = {(each.app, each.meta.name): each for each in store.all(objects.Service) if not each.removing}
         for job in services.values():
             outcomes = {run.outcome for run in job.runs if run.generation == job.generation}
-            if objects.JobRun.OUTCOME_SUCCEEDED in outcomes or not (job.spec.replicas or follows_hosts(job.spec)):
+            if objects.JobRun.OUTCOME_SUCCEEDED in outcomes or not (job.spec.replicas or is_global(job.spec)):
                 self._excused.add((job.meta.id, _version(job.spec)))
         for task in store.all(objects.Task):
             version, service = _version(task.spec), services.get((task.app, task.service))

@@ -10,7 +10,7 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.monitoring.metrics.routes import route_metrics
 from daemon.node.host import disk_calls
 from daemon.node.host.counters import block_devices, uplinks
@@ -56,7 +56,7 @@ def test_bytes_are_counted_on_one_device_only(tmp_path: Path) -> None:
 
 
 def test_a_taken_metrics_port_is_only_a_warning() -> None:
-    (finding,) = neighbour_findings(OtherPrograms(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
+    (finding,) = other_program_findings(OtherPrograms(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
     assert finding.level == FINDING_LEVEL_WARNING and "nginx" in str(finding)
 
 

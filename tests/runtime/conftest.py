@@ -59,7 +59,7 @@ class Containerd:
         assert self.process is not None
         self.process.send_signal(number)
 
-    def stands_still(self) -> bool:
+    def stalled(self) -> bool:
         """Whether all of its threads have noticed a SIGSTOP."""
         assert self.process is not None
         try:

@@ -173,7 +173,7 @@ def test_a_containerd_that_hangs_is_noticed_and_no_fault_of_its_containers(
         assert (await events.__anext__()).kind is EventKind.RESYNC
         containerd.send(signal.SIGSTOP)
         try:
-            await until(containerd.stands_still)
+            await until(containerd.stalled)
             with pytest.raises(errors.Unavailable):  # and not TimedOut, which would count against the container
                 await runtime.run_check(request.id, ["true"], 200)
             await until(lambda: not runtime.healthy)

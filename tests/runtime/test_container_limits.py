@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.state.permissions import Asker, asks
+from daemon.state.permissions import Requester, required_access
 from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import errors
 from runtime.images.manifests import host_architecture
@@ -244,7 +244,10 @@ def test_device_cgroup_rules_open_devices_by_number(settings: RuntimeSettings, i
         for rules, allowed in (([], False), (["c 10:* rw"], True), (["c 11:* rw", "b *:* rwm"], False)):
             app, problems = read({"services": {"web": {"image": "web", "device_cgroup_rules": rules}}})
             found = app.services["web"].container.device_rules
-            asked = [ask.command(Asker("default", "shop", "web")) for ask in asks(ContainerSpec(device_rules=found))]
+            asked = [
+                ask.command(Requester("default", "shop", "web"))
+                for ask in required_access(ContainerSpec(device_rules=found))
+            ]
             assert (problems, asked) == ([], ["fairway allow device /dev --app shop"] if rules else [])
             wanted = request_for(image, "sh", "-c", script, spec=ContainerSpec(device_rules=found))
             code, text = await output_of(runtime, wanted)

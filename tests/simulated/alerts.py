@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.monitoring.alerts.states import is_news, is_open
+from daemon.monitoring.alerts.states import is_open, should_notify
 from proto.alerts_pb2 import Alert
 from tests.simulated.world.cluster import Cluster
 
@@ -21,7 +21,7 @@ class Watch:
     def _note(self, *_: object) -> None:
         for alert in self._cluster.store.table(Alert):
             self.stored[alert.meta.id] = alert
-            if is_news(alert):
+            if should_notify(alert):
                 self._news[alert.meta.id] = alert.meta.name, alert.subject
 
     @property

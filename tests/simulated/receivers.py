@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 
 
 class Receivers:
@@ -18,10 +18,10 @@ class Receivers:
     def __init__(self) -> None:
         self.bodies: dict[str, list[Any]] = defaultdict(list)
         self.tried_s: dict[str, list[float]] = defaultdict(list)
-        self.failure: dict[str, Answer] = {}
+        self.failure: dict[str, DeliveryResult] = {}
         self.on_taken: Callable[[], None] = lambda: None
 
-    async def post(self, url: str, body: bytes, *_: Any) -> Answer:
+    async def post(self, url: str, body: bytes, *_: Any) -> DeliveryResult:
         name = url.removeprefix("https://").partition(".")[0]
         self.tried_s[name].append(trio.current_time())
         await trio.sleep(0.05)
@@ -30,7 +30,7 @@ class Receivers:
         self.bodies[name].append(json.loads(body or "null"))
         self.on_taken()
         await trio.sleep(0.05)
-        return Answer(status="status 200", said="ok")
+        return DeliveryResult(status="status 200", said="ok")
 
     def titles(self, name: str) -> list[str]:
         return [each["text"].splitlines()[0].removesuffix(" (simulated)") for each in self.bodies[name]]

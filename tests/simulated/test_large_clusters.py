@@ -22,8 +22,8 @@ def holders(cluster: Cluster, tag: str) -> set[str]:
 def test_images_go_ahead_only_to_voters_and_to_hosts_with_tasks_to_update(
     make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("daemon.state.images.EVERYWHERE_HOSTS_MAX", 3)
-    monkeypatch.setattr("daemon.leader.distribution.host_state.HOLDERS_TOLD_MAX", 1)
+    monkeypatch.setattr("daemon.state.images.PREFETCH_HOSTS_MAX", 3)
+    monkeypatch.setattr("daemon.leader.distribution.host_state.HOLDERS_SENT_MAX", 1)
     cluster = make_cluster(hosts=1, workers=4)
     cluster.fairway("node", "cordon", "host-1")
     cluster.load_image()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cli.failure import EXIT_TIMED_OUT
-from daemon.node.host.conditions import DISK, barring
+from daemon.node.host.conditions import DISK, blocking_conditions
 from proto import objects_pb2 as objects
 from tests.simulated.site import APP, WEB, running
 from tests.simulated.world.cluster import Cluster
@@ -141,7 +141,7 @@ def test_global_update_leaves_a_host_under_disk_pressure_its_task(make_cluster: 
     cluster.deploy(compose % 1)
     host = cluster["host-2"]
     host.kernel.system.disk_used_bytes = host.kernel.system.disk_bytes * 99 // 100
-    cluster.wait_stored(lambda: DISK in barring(cluster.node(host)), "host-2 reports disk pressure")
+    cluster.wait_stored(lambda: DISK in blocking_conditions(cluster.node(host)), "host-2 reports disk pressure")
     assert "waits until host-2 accepts tasks" in cluster.deploy(compose % 2, "--timeout", "10s", ok=False).stdout
     assert [task.generation for task in cluster.serving(WEB)] == [2, 1]
     host.kernel.system.disk_used_bytes = 0

@@ -52,7 +52,7 @@ CASES = {
     ),
     "schedules of backups": Case(
         "backup schedules",
-        "daemon.operations.backup.data.plan._next_moment",
+        "daemon.operations.backup.data.plan._next_due_unix_ms",
         volume={"x-fairway": {"backup": {"to": "offsite", "schedule": "0 3 1 1 *"}}},
         subject="odd/data",
     ),
@@ -65,7 +65,7 @@ CASES = {
     "alerts": Case("alerts", "daemon.monitoring.alerts.object_problems._of_service"),
     "alert rules on hosts": Case(
         "alert rules",
-        "daemon.monitoring.alerts.host_problems._beyond",
+        "daemon.monitoring.alerts.host_problems._format_excess",
         {"alerts": {"rules": [{"name": "busy", "cpu": "90%"}]}},
     ),
     "log alerts": Case(

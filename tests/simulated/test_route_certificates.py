@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from daemon.network.ingress.certificates.controller import CertificateController
-from daemon.network.ingress.certificates.order_shares import Limited
+from daemon.network.ingress.certificates.order_shares import RateLimited
 from proto.http_pb2 import Certificate, Issuer
 from tests.ingress.pem_files import MIDDLE, make
 from tests.simulated.access.examples import stop_at_the_hosts
@@ -118,7 +118,7 @@ def test_a_slow_order_holds_up_no_other(acme, make_cluster):
 
 def test_retry_after_outlasts_the_leader_the_route_and_the_issuer(acme, make_cluster):
     binding = ("--eab-kid", "kid-1", "--eab-hmac-key", "c2VzYW1l")
-    cluster, acme.refusal = started(make_cluster, 3, *binding), Limited(f"too many; see {LINK}", 86_400_000)
+    cluster, acme.refusal = started(make_cluster, 3, *binding), RateLimited(f"too many; see {LINK}", 86_400_000)
     assert b"c2VzYW1l" not in cluster.store.table(Issuer).unique("name", "acme").SerializeToString()
     assert not cluster.json("issuer", "inspect", "acme")[0]["sealed_eab_key"]
     deploy(cluster, {"a.test": "acme"})

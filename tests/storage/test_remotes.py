@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.state.permissions import asks
+from daemon.state.permissions import required_access
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.permission_checks import permission_warnings
 from proto.control_pb2 import AppSpec
@@ -56,7 +56,7 @@ def test_every_file_system_has_a_protocol() -> None:
 )
 def test_every_server_needs_a_permission(kind: str, device: str, options: str, names: str) -> None:
     container = ContainerSpec(mounts=[mount_of({"type": kind, "device": device, "o": options})])
-    assert [ask.value for ask in asks(container)] == names.split()
+    assert [ask.value for ask in required_access(container)] == names.split()
     assert says_storage(ServiceSpec(container=container)) == (kind in ("smb3", "ceph", "glusterfs"))
 
 
@@ -133,7 +133,7 @@ def test_a_subpath_is_below_the_source_option(options: str) -> None:
     app = AppSpec(volumes={"v": {"driver_options": {"type": "cifs", "device": "//a/x", "o": options}}})
     app.services["s"].container.mounts.add(kind=Mount.KIND_VOLUME, source="v", target="/t", subpath="z")
     settled = settle_volume_options(app, At(Findings()))
-    assert [ask.value for ask in asks(settled.services["s"].container)] == ["cifs://b/y/z"]
+    assert [ask.value for ask in required_access(settled.services["s"].container)] == ["cifs://b/y/z"]
 
 
 @pytest.mark.parametrize(

@@ -236,7 +236,7 @@ class World(ClusterModel):
 
     def _recover(self) -> None:
         if self.volume.claim.state == Claim.STATE_EXPIRED:
-            hosts = [self.volume.node_id, *(each.node_id for each in claims.whole_copies(self.volume))]
+            hosts = [self.volume.node_id, *(each.node_id for each in claims.complete_copies(self.volume))]
             if up := [each for each in hosts if self.hosts[each].plan is not None and self.linked(each, LEADER)]:
                 node = self.store.get(objects.Node, self.chance.choice(up))
                 self.counts["failovers"] += node.meta.id != self.volume.node_id

@@ -14,7 +14,7 @@ from daemon.access.audit.details import app_named, describe_changes, describe_ob
 from daemon.access.audit.masking import safe_text
 from daemon.access.audit.recorder import Recorder, is_recording, new_record
 from daemon.access.call import Call
-from daemon.access.history import ASKED_TENANT, filed_under
+from daemon.access.history import ASKED_TENANT, record_owner
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive
 from proto.audit_pb2 import AuditRecord
@@ -31,7 +31,7 @@ REFUSAL_WAIT_S_MAX = 1.0
 OPERATION_BYTES_MAX = 192  # overhead, in addition to its object
 RECORD_BYTES_MAX = 16 << 10
 
-_OF_RIGHTS = (MISSING_RIGHT, REVOKED, EXPIRED)
+_RIGHTS_CODES = (MISSING_RIGHT, REVOKED, EXPIRED)
 _UNRECORDED = ("GetContext",)  # precedes the call of every command, which is refused for the same reason
 NOT_STORED = "the audit log cannot be written"
 
@@ -47,7 +47,7 @@ async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator
         yield replace(call, auditor=audit), audit.receive if call.method.descriptor.client_streaming else request
     except Exception as error:
         if (refused := _refusal_in(error)) is not None:
-            await audit.ended_with(refused)
+            await audit.record_refusal(refused)
         raise
     else:
         await audit.ended()
@@ -111,8 +111,8 @@ class _CallAudit:
             record, self._too_large = self._too_large or self._record(), None
             await self._recorder.store(record, ADMIN_WAIT_S_MAX)
 
-    async def ended_with(self, refused: Refused) -> None:
-        is_refusal = refused.kind is Kind.DENIED or refused.code in _OF_RIGHTS
+    async def record_refusal(self, refused: Refused) -> None:
+        is_refusal = refused.kind is Kind.DENIED or refused.code in _RIGHTS_CODES
         if refused.kind is Kind.UNAVAILABLE and not is_refusal:
             return  # it is tried again, here or by the caller
         self._too_large = None
@@ -146,7 +146,7 @@ class _CallAudit:
         call, described = self._call, self._described or self._describe()
         store, caller = call.member.store, call.caller
         asked = caller.tenant or call.named_tenant or described.details.get("app.tenant", "")
-        actor, tenant = filed_under(store, caller, call.method.rule, asked)
+        actor, tenant = record_owner(store, caller, call.method.rule, asked)
         record = new_record(actor, described.action, caller.origin or call.node_name(call.identity.node_id), tenant)
         record.MergeFrom(described)
         record.details.pop("app.tenant", None)

@@ -12,7 +12,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from daemon.access.audit.masking import safe_command, safe_text
-from daemon.state.history import format_change, kind_word_of, name_of
+from daemon.state.history import format_change, kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
@@ -95,7 +95,7 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
     if not subjects:
         return
     for each in subjects[:OBJECTS_MAX]:
-        record.objects.add(kind=kind_word_of(each), name=safe_text(name_of(each)), id=each.meta.id, app=app_of(each))
+        record.objects.add(kind=kind_name_of(each), name=safe_text(name_of(each)), id=each.meta.id, app=app_of(each))
     record.objects_omitted = len(subjects) - len(record.objects)
     owned = [each for each in subjects if owner_of(each) is Owner.TENANT]
     tenants = set(map(tenant_of, owned))

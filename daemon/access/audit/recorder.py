@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 ANONYMOUS = "anonymous"  # the actor of a caller who has not authenticated
 WAITING_MAX = 2_000  # records
-TOGETHER_MAX = 50  # records in one transaction
+BATCH_RECORDS_MAX = 50  # records in one transaction
 TRY_S_MAX = 5.0
 RETRY_S = 0.5
 FULL_DISK_BYTES_MAX = 256 << 10  # of the state's reserve; the rest is for changes such as `rm`
@@ -170,7 +170,7 @@ class Recorder:
         self._folding, self._window_ends_s = Folding(), float("inf")
 
     async def _store_waiting(self) -> bool:
-        records = [each.record for each in islice(self._waiting, TOGETHER_MAX)]
+        records = [each.record for each in islice(self._waiting, BATCH_RECORDS_MAX)]
         try:
             await self._send(records)
         except Refused as refused:

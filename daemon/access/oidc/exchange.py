@@ -26,8 +26,8 @@ from proto.formats.envelopes import Envelopes
 from proto.oidc_pb2 import OidcProvider, OidcReply, OidcSession, OidcStep
 from proto.process import clock
 
-_WAITS = {"authorization_pending": OidcReply.OUTCOME_PENDING, "slow_down": OidcReply.OUTCOME_SLOW_DOWN}
-_ENDS = {
+_PENDING_OUTCOMES = {"authorization_pending": OidcReply.OUTCOME_PENDING, "slow_down": OidcReply.OUTCOME_SLOW_DOWN}
+_FINAL_ERRORS = {
     "access_denied": "the login was denied at the provider",
     "expired_token": "the code expired before the login was confirmed",
 }
@@ -125,9 +125,9 @@ class OidcExchange:
         try:
             tokens = await attempt.issuer.redeem(poll.device_code, poll.code_verifier)
         except OAuthError as error:
-            if error.code not in _WAITS:
-                raise Refused(_ENDS.get(error.code, error.message), Kind.DENIED) from error
-            attempt.reply.outcome = _WAITS[error.code]
+            if error.code not in _PENDING_OUTCOMES:
+                raise Refused(_FINAL_ERRORS.get(error.code, error.message), Kind.DENIED) from error
+            attempt.reply.outcome = _PENDING_OUTCOMES[error.code]
             return None
         try:
             account = await self._admit(attempt, await self._person(attempt, tokens))

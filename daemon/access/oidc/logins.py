@@ -7,7 +7,7 @@ import itertools
 import re
 from copy import deepcopy
 
-from daemon.access.accounts import GRANTS_MAX, check_room, new_account
+from daemon.access.accounts import GRANTS_MAX, check_account_limit, new_account
 from daemon.access.oidc.claims import Claims, job_of, matching_rules, mismatch, values_of
 from daemon.access.oidc.providers import find_provider, rule_ids, rules_of, without_rules
 from daemon.access.rights import actor_of, revoked
@@ -61,7 +61,7 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
     grants, ends_unix_ms = list(map(_grant, rules)), draft.now_unix_ms + provider.valid_ms
     if before is None:
         kind = Account.KIND_LOGIN if is_person else Account.KIND_PIPELINE
-        check_room(store, kind)
+        check_account_limit(store, kind)
         account = new_account(_free_name(store, provider, claims), kind, grants, ends_unix_ms)
         account.oidc.CopyFrom(identity)
         draft.create(account)

@@ -9,11 +9,11 @@ from daemon.access.tenants.target_grants import usable_targets
 from daemon.state.permissions import (
     MOUNT,
     TENANT_SCOPE,
-    Ask,
-    Asker,
+    HostAccess,
+    Requester,
     permissions_of,
     permitted_as,
-    reachable_asks,
+    reachable_access,
     refused_on,
 )
 from daemon.state.task_spec import spec_of
@@ -82,11 +82,11 @@ def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission
     held, permissions, nodes = Holdings(store, tenant.meta.name), permissions_of(store), list(store.table(objects.Node))
     running = [(each.app, each.meta.name, each.spec) for each in held.all(objects.Service)]
     running += [(each.app, each.service, spec_of(each)) for each in held.all(objects.Task) if alive(each)]
-    asked: dict[tuple[Asker, Ask], None] = {}
+    asked: dict[tuple[Requester, HostAccess], None] = {}
     for app, service, spec in running:
-        asker = Asker(tenant.meta.name, app, permitted_as(service, spec))
+        asker = Requester(tenant.meta.name, app, permitted_as(service, spec))
         implied = implied_asks(store, tenant, spec, deployed_specs(store, asker))
-        asked.update(dict.fromkeys((asker, ask) for ask in (*reachable_asks(spec.container), *implied)))
+        asked.update(dict.fromkeys((asker, ask) for ask in (*reachable_access(spec.container), *implied)))
     found = []
     for asker, ask in asked:
         allowing = [node for node in nodes if not refused_on(node, [ask], asker, permissions)]

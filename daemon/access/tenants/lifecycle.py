@@ -26,7 +26,7 @@ from daemon.state.lookup import find_tenant
 from daemon.state.permissions import permissions_of
 from daemon.state.tenants import Strictness, tenant_of
 from daemon.state.usage import Holdings, usage_of
-from daemon.workloads.commands.permissions import with_permissions
+from daemon.workloads.commands.permissions import set_permissions
 from daemon.workloads.images.adoption import adopt_images
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
@@ -92,7 +92,7 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
         if kept := permissions_to_keep(store, after):
             for each in kept:
                 each.actor, each.since_unix_ms = actor, draft.now_unix_ms
-            with_permissions(draft, [*permissions_of(store), *kept])
+            set_permissions(draft, [*permissions_of(store), *kept])
             adoption.append(
                 f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
                 "`fairway allow ls` lists them"
@@ -214,7 +214,7 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     if find_tenant(store, name).meta.name == DEFAULT_TENANT:
         raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
     held = Holdings(store, name)
-    for problem in _still_there(held, name):
+    for problem in _removal_blockers(held, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
     draft.needs(ACCESS_LEVEL)
     reply = RemoveTenantReply()
@@ -233,7 +233,7 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         draft.delete(certificate)
     kept = [each for each in permissions_of(store) if each.tenant != name]
     if count := len(permissions_of(store)) - len(kept):
-        with_permissions(draft, kept)
+        set_permissions(draft, kept)
         note("permissions", count)
     accounts = [deepcopy(each) for each in store.table(Account) if any(grant.tenant == name for grant in each.grants)]
     for account in accounts:
@@ -253,7 +253,7 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     return reply
 
 
-def _still_there(held: Holdings, name: str) -> Iterator[str]:
+def _removal_blockers(held: Holdings, name: str) -> Iterator[str]:
     if apps := sorted(app.meta.name for app in held.all(objects.App)):
         listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"

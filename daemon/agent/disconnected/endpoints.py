@@ -59,7 +59,7 @@ class EndpointMonitor:
         self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
         self._misses: Counter[str] = Counter()
         self._asked_s: dict[str, float] = {}
-        self._alone_s = -math.inf  # when the host was last without a leader
+        self._disconnected_s = -math.inf  # when the host was last without a leader
 
     async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
         require_node(caller)
@@ -76,7 +76,7 @@ class EndpointMonitor:
                 continue
             logger.warning("no leader answers: this host asks its neighbours which tasks are ready")
             try:
-                await self._stand_in()
+                await self._probe_while_leaderless()
             finally:
                 for known in (self._ready, self._misses, self._asked_s):
                     known.clear()
@@ -87,14 +87,14 @@ class EndpointMonitor:
         zones = {node.meta.labels.get(ZONE_LABEL) for node in self._view.nodes}
         return len(zones) > 1 or any(item.endpoint.kept for _, item in self._view.items_of("endpoint"))
 
-    async def _stand_in(self) -> None:
+    async def _probe_while_leaderless(self) -> None:
         while True:
             began_s, alone = trio.current_time(), self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
             node_ids = {each.node_id for each in endpoints if alone or each.away}
             if alone:
-                self._alone_s = began_s
-            elif not node_ids or began_s > self._alone_s + RETURN_S_MAX:
+                self._disconnected_s = began_s
+            elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:
                 return
             self._correct()
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
@@ -139,7 +139,7 @@ class EndpointMonitor:
             self._ready.pop(node_id, None)
             return
         place = node_id, node.address, node.api_port
-        channel = self._peers.briefly(*place) if briefly else contextlib.nullcontext(self._peers.host(*place))
+        channel = self._peers.temporary_host(*place) if briefly else contextlib.nullcontext(self._peers.host(*place))
         try:
             async with channel as stub:
                 reply: ListReadyTasksReply = await call(

@@ -10,7 +10,7 @@ import trio
 from daemon.agent.disconnected.contact import Contact
 from daemon.node.host.view import HostView
 from daemon.state.services import is_ordered
-from daemon.state.tasks import Restart, after_end, alive
+from daemon.state.tasks import Restart, alive, next_restart
 from proto import objects_pb2 as objects
 from spec.zones import is_kept
 
@@ -53,7 +53,7 @@ class Restarts:
         over = deepcopy(task)
         over.status.CopyFrom(end)
         over.attempt, over.status.finished_unix_ms = attempt, self._now_unix_ms()
-        return after_end(over, self._now_unix_ms())
+        return next_restart(over, self._now_unix_ms())
 
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
         told = ""

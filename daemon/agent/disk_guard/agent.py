@@ -16,7 +16,7 @@ import trio
 from daemon.agent.disk_guard import pressure, quota
 from daemon.agent.disk_guard.file_system import FileSystem
 from daemon.agent.disk_guard.meter import DiskMeter
-from daemon.agent.disk_guard.model import Amount, Level, Owned, Place, Snapshot, Verdict
+from daemon.agent.disk_guard.model import Amount, Level, Location, LocationInfo, Snapshot, Verdict
 from daemon.agent.disk_guard.write_locations import WriteLocations, containers_of
 from daemon.agent.reports import Reports
 from daemon.agent.tasks.runner import TaskRunner
@@ -59,10 +59,10 @@ class DiskGuard:
         self._systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
         self._located_s, self._unlocated = -math.inf, False
-        self._places: dict[Place, Owned] = {}
+        self._places: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
         self._changed = trio.Event()
-        self._judge = quota.QuotaJudge()
+        self._quota_enforcer = quota.QuotaEnforcer()
         self._reported: dict[str, int] = {}
 
     def changed(self) -> None:
@@ -121,7 +121,7 @@ class DiskGuard:
         for system in before.values():
             system.close()
 
-    def _places_on(self, device: int) -> dict[Place, Owned]:
+    def _places_on(self, device: int) -> dict[Location, LocationInfo]:
         return {
             place: owned
             for place, owned in self._places.items()
@@ -129,7 +129,7 @@ class DiskGuard:
         }
 
     async def _inspect(
-        self, system: FileSystem, places: Mapping[Place, Owned], levels: dict[FileSystem, Level]
+        self, system: FileSystem, places: Mapping[Location, LocationInfo], levels: dict[FileSystem, Level]
     ) -> None:
         now_s, (step, _) = trio.current_time(), self._step(system)
 
@@ -154,8 +154,8 @@ class DiskGuard:
         if system.begun is None:
             return Amount(), math.inf
         step, now_s = pressure.step(system.begun), trio.current_time()
-        refresh_s = system.begun_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
-        quota_s = system.begun_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
+        refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
+        quota_s = system.scan_start_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
         if now_s >= refresh_s:
             return step._replace(bytes=min(step.bytes, quota.REPORT_STEP_BYTES)), math.inf
         if now_s >= quota_s:
@@ -194,7 +194,7 @@ class DiskGuard:
 
     # ---- quotas --------------------------------------------------------------------------------------
 
-    def _room(self) -> dict[str, int]:
+    def _quota_bytes_by_tenant(self) -> dict[str, int]:
         """Returns the bytes that each tenant with a quota may store on this host."""
         found = {}
         for _, item in self._view.items_of("tenant"):
@@ -204,18 +204,18 @@ class DiskGuard:
         return found
 
     def _has_limits(self) -> bool:
-        room = self._room()
+        room = self._quota_bytes_by_tenant()
         return bool(room) and any(owned.writers and owned.tenant in room for owned in self._places.values())
 
     def _apply_quotas(self) -> None:
-        sizes: dict[Place, Amount] = {}
+        sizes: dict[Location, Amount] = {}
         written: dict[str, int] = {}
         for snapshot in (system.history[-1] for system in self._systems.values() if system.history):
             written.update(snapshot.written)
             for place, size in snapshot.sizes.items():
                 if place in self._places:
                     sizes[place] = Amount(*map(sum, zip(sizes.get(place, Amount()), size, strict=True)))
-        self._stop(self._judge.verdicts(sizes, self._places, written, self._room()))
+        self._stop(self._quota_enforcer.verdicts(sizes, self._places, written, self._quota_bytes_by_tenant()))
         if self._reported or sizes.keys() == self._places.keys():  # partial sums would overwrite the stored totals
             isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
             used = {name: each for name, each in quota.bytes_by_tenant(sizes, self._places).items() if name in isolated}

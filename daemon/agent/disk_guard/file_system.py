@@ -9,7 +9,7 @@ from pathlib import Path
 
 from daemon.agent.disk_guard import pressure
 from daemon.agent.disk_guard.meter import BALLAST_FILES, Ballast, DiskMeter, Scan
-from daemon.agent.disk_guard.model import BYTES, Amount, Level, Owned, Place, Snapshot
+from daemon.agent.disk_guard.model import BYTES, Amount, Level, Location, LocationInfo, Snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -24,14 +24,14 @@ class FileSystem:
         self.folder = folder
         self.history: list[Snapshot] = []
         self.begun: Level | None = None  # the level when the last full measurement started
-        self.begun_s = float("-inf")
+        self.scan_start_s = float("-inf")
         self.cost_s = 0.0  # of measuring since then
         self._meter = meter
         self._keeps_ballast = keeps_ballast
         self._ballast: Ballast | None = None
-        self._sizes: dict[Place, Amount] = {}
-        self._waiting: dict[Place, None] = {}
-        self._scans: dict[Place, Scan] = {}
+        self._sizes: dict[Location, Amount] = {}
+        self._waiting: dict[Location, None] = {}
+        self._scans: dict[Location, Scan] = {}
 
     @property
     def is_measuring(self) -> bool:
@@ -46,15 +46,15 @@ class FileSystem:
         held = self._ballast.amount if self._ballast is not None else Amount()
         return level._replace(used=Amount(level.used.bytes - held.bytes, level.used.inodes - held.inodes))
 
-    def lacks(self, places: Mapping[Place, Owned]) -> bool:
+    def lacks(self, places: Mapping[Location, LocationInfo]) -> bool:
         """Returns whether the measured locations differ from `places`."""
         return places.keys() != self._sizes.keys()
 
-    def measure(self, places: Mapping[Place, Owned], everything: bool, now_s: float) -> Snapshot:
+    def measure(self, places: Mapping[Location, LocationInfo], everything: bool, now_s: float) -> Snapshot:
         """Measures for one time slice: the new locations, or `everything`, plus unfinished scans. Locations take
         turns, so that one with millions of files does not starve the others. Raises OSError."""
         if everything:
-            self.begun, self.begun_s, self.cost_s = self.level(), now_s, 0.0
+            self.begun, self.scan_start_s, self.cost_s = self.level(), now_s, 0.0
         for place in self._scans.keys() - places.keys():
             self._scans.pop(place).close()
         self._sizes = {place: size for place, size in self._sizes.items() if place in places}
@@ -68,10 +68,10 @@ class FileSystem:
         sharing = {task_id for owned in places.values() if len(owned.writers) > 1 for task_id in owned.writers}
         written = {task_id: self._meter.written_bytes(task_id) for task_id in sharing}
         snapshot = Snapshot(now_s, self.level(), dict(self._sizes), written)
-        self.history = pressure.remembered(self.history, snapshot, places)
+        self.history = pressure.with_snapshot(self.history, snapshot, places)
         return snapshot
 
-    def _advance(self, places: Mapping[Place, Owned]) -> None:
+    def _advance(self, places: Mapping[Location, LocationInfo]) -> None:
         if self._waiting and len(self._scans) < SCANS_AT_ONCE_MAX:
             place = next(iter(self._waiting))
             del self._waiting[place]
@@ -115,5 +115,5 @@ class FileSystem:
 
 
 def _ballast_bytes(level: Level) -> int:
-    """Returns a size above `pressure.stretch`, so that a task that also consumes the ballast is detected."""
-    return pressure.stretch(level, BYTES) * 5 // 4
+    """Returns a size above `pressure.min_growth`, so that a task that also consumes the ballast is detected."""
+    return pressure.min_growth(level, BYTES) * 5 // 4

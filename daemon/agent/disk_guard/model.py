@@ -36,7 +36,7 @@ class Level(NamedTuple):
         return cls(size, used, Amount(status.f_bavail * status.f_frsize, status.f_favail))
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """Identifies a folder that tasks write to, or a task's open deleted files, by volume or container `id`."""
 
     kind: DiskStop.Place.ValueType
@@ -44,7 +44,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Owned:
+class LocationInfo:
     """Describes a location and its owners. `root` is the configured folder above it, or None for any file system."""
 
     root: Path | None
@@ -62,7 +62,7 @@ class Snapshot:
 
     at_s: float
     level: Level
-    sizes: Mapping[Place, Amount]
+    sizes: Mapping[Location, Amount]
     written: Mapping[str, int] = field(default_factory=dict)
 
 

@@ -1,6 +1,6 @@
 """Decides which tasks are about to fill a file system, and how often to poll it. Pure.
 
-It asks who caused the most recent window of growth: as much as is free now, and at least `stretch`. Total size does
+It asks who caused the most recent window of growth: as much as is free now, and at least `min_growth`. Total size does
 not count, nor does overwriting data. If tasks caused less than half of that growth, no task is stopped. Tasks are
 stopped as late as is safe for the rate at which they grow.
 """
@@ -11,10 +11,20 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from daemon.agent.disk_guard.model import BYTES, NOTHING, RESOURCES, Amount, Level, Owned, Place, Snapshot, Verdict
+from daemon.agent.disk_guard.model import (
+    BYTES,
+    NOTHING,
+    RESOURCES,
+    Amount,
+    Level,
+    Location,
+    LocationInfo,
+    Snapshot,
+    Verdict,
+)
 from proto.disk_pb2 import DiskStop
 
-STRETCH_MAX = Amount(192 << 20, 50_000)  # and at most a 16th of the file system
+MIN_GROWTH_CAP = Amount(192 << 20, 50_000)  # and at most a 16th of the file system
 FLOOR_MAX = Amount(512 << 20, 100_000)  # and at most a 10th: this stays free however slowly a task grows
 REACTION_S = 2.0  # of a task's growth is kept free too, up to a fifth of the file system in all
 HORIZON_S = 600.0  # a task that needs longer to fill the rest is left to the alert disk-filling
@@ -26,14 +36,14 @@ SNAPSHOTS_MAX = 16  # for each resource; a growth window spans fewer steps
 SHARED_WRITE_BYTES_MIN = 16 << 20  # less does not tell which of the tasks that share a volume made it grow
 
 
-def stretch(level: Level, resource: int) -> int:
+def min_growth(level: Level, resource: int) -> int:
     """Returns the least growth for which a task is stopped."""
-    return min(level.size[resource] // 16, STRETCH_MAX[resource])
+    return min(level.size[resource] // 16, MIN_GROWTH_CAP[resource])
 
 
 def step(level: Level) -> Amount:
     """Returns the change in usage after which locations are measured again; 0 for a resource that is not counted."""
-    return Amount(*(max(level.free[each] // STEPS, stretch(level, each) // 4) for each in RESOURCES))
+    return Amount(*(max(level.free[each] // STEPS, min_growth(level, each) // 4) for each in RESOURCES))
 
 
 def has_moved(before: Level, now: Level, by: Amount) -> bool:
@@ -50,7 +60,9 @@ def is_tight(level: Level) -> bool:
     return any(level.free[each] < _margin(level, each, RATE_MAX[each]) for each in _counted(level))
 
 
-def remembered(history: Sequence[Snapshot], new: Snapshot, places: Mapping[Place, Owned]) -> list[Snapshot]:
+def with_snapshot(
+    history: Sequence[Snapshot], new: Snapshot, places: Mapping[Location, LocationInfo]
+) -> list[Snapshot]:
     """Returns the history with a new snapshot. A location's first measurement is its baseline, unless it began
     empty. Growth does not count while no task can write there, as during a restore."""
     if not history:
@@ -83,7 +95,7 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
     return found[-SNAPSHOTS_MAX:]
 
 
-def culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned]) -> list[Verdict]:
+def culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo]) -> list[Verdict]:
     """Returns the tasks to stop. `history` is ordered oldest first, and ends with the present."""
     found: dict[str, Verdict] = {}
     for resource in _counted(history[-1].level):
@@ -101,13 +113,13 @@ def _margin(level: Level, resource: int, rate: float) -> float:
     return min(min(size / 10, FLOOR_MAX[resource]) + min(rate, RATE_MAX[resource]) * REACTION_S, size / 5)
 
 
-def _culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned], resource: int) -> Iterator[Verdict]:
+def _culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo], resource: int) -> Iterator[Verdict]:
     now = history[-1]
     free, rate = now.level.free[resource], 0.0
     for start in reversed(history[:-1]):
         taken = now.level.used[resource] - start.level.used[resource]
         rate = max(rate, taken / max(now.at_s - start.at_s, POLL_S_MIN))
-        if taken >= max(free, stretch(now.level, resource)):
+        if taken >= max(free, min_growth(now.level, resource)):
             break
     else:
         return
@@ -118,7 +130,7 @@ def _culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned], resour
         for place, size in now.sizes.items()
         if place in places and places[place].writers
     }
-    by_task: dict[str, Counter[Place]] = {}
+    by_task: dict[str, Counter[Location]] = {}
     for place, amount in growth.items():
         for task_id in active_writers(places[place], start.written, now.written):
             by_task.setdefault(task_id, Counter())[place] = amount
@@ -133,12 +145,12 @@ def _culprits(history: Sequence[Snapshot], places: Mapping[Place, Owned], resour
             yield Verdict(task_id, stop_for(reason, place, places[place], now.sizes[place]), free < rate * URGENT_S)
 
 
-def active_writers(owned: Owned, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
+def active_writers(owned: LocationInfo, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
     """Returns the heaviest writers of a shared location, or all of them without figures, as after fallocate(2)."""
     wrote = {each: max(now.get(each, 0) - before.get(each, 0), 0) for each in owned.writers}
     most = max(wrote.values(), default=0)
     return [each for each in owned.writers if 4 * wrote[each] >= most or most < SHARED_WRITE_BYTES_MIN]
 
 
-def stop_for(reason: DiskStop.Reason.ValueType, place: Place, owned: Owned, size: Amount) -> DiskStop:
+def stop_for(reason: DiskStop.Reason.ValueType, place: Location, owned: LocationInfo, size: Amount) -> DiskStop:
     return DiskStop(reason=reason, place=place.kind, name=owned.name, bytes=size.bytes, files=size.inodes)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from daemon.agent.disk_guard.model import Amount, Owned, Place, Verdict
+from daemon.agent.disk_guard.model import Amount, Location, LocationInfo, Verdict
 from daemon.agent.disk_guard.pressure import active_writers, stop_for
 from proto.disk_pb2 import DiskStop
 
@@ -16,7 +16,7 @@ GRACE_BYTES = 64 << 20  # that a task may still grow by; more than its logs take
 REPORT_STEP_BYTES = 1 << 20
 
 
-def bytes_by_tenant(sizes: Mapping[Place, Amount], places: Mapping[Place, Owned]) -> Counter[str]:
+def bytes_by_tenant(sizes: Mapping[Location, Amount], places: Mapping[Location, LocationInfo]) -> Counter[str]:
     found: Counter[str] = Counter()
     for place, size in sizes.items():
         found[places[place].tenant] += size.bytes
@@ -32,24 +32,24 @@ def to_report(used: Mapping[str, int], reported: Mapping[str, int]) -> dict[str,
     return {tenant: amount for tenant, amount in found.items() if amount}
 
 
-class QuotaJudge:
+class QuotaEnforcer:
     """Remembers the size that each location had when its tenant was last within its quota."""
 
     def __init__(self) -> None:
-        self._allowed: dict[Place, int] = {}
+        self._allowed: dict[Location, int] = {}
         self._written: dict[str, int] = {}
 
     def verdicts(
         self,
-        sizes: Mapping[Place, Amount],
-        places: Mapping[Place, Owned],
+        sizes: Mapping[Location, Amount],
+        places: Mapping[Location, LocationInfo],
         written: Mapping[str, int],
         room: Mapping[str, int],
     ) -> list[Verdict]:
         """Returns the tasks to stop. `room` holds the bytes that each tenant with a quota may store on this host."""
         used = bytes_by_tenant(sizes, places)
         excess = Counter({tenant: used[tenant] - allowed for tenant, allowed in room.items()})
-        by_task: dict[str, Counter[Place]] = {}
+        by_task: dict[str, Counter[Location]] = {}
         before, self._allowed = self._allowed, {}
         for place, size in sizes.items():
             owned = places[place]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.disk_guard.model import Owned, Place
+from daemon.agent.disk_guard.model import Location, LocationInfo
 from daemon.agent.tasks.volumes import volume_ids
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
@@ -36,10 +36,10 @@ class WriteLocations:
         self._containerd: Path | None = None
         self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
-        self._anonymous: dict[Place, Owned] = {}
+        self._anonymous: dict[Location, LocationInfo] = {}
         self.is_complete = False  # containerd answered every query of `find`
 
-    def roots(self, places: Mapping[Place, Owned]) -> dict[Path, bool]:
+    def roots(self, places: Mapping[Location, LocationInfo]) -> dict[Path, bool]:
         """Maps the folders whose file systems are watched to whether they get a ballast. Pools get none, since open
         files would keep them from being unmounted. Nor do logs, which may be in memory."""
         config = self._config
@@ -47,7 +47,7 @@ class WriteLocations:
         others = (config.logs.folder, *(owned.root for owned in places.values()))
         return {root: root in own for root in (*own, *others) if root is not None}
 
-    async def find(self, tasks: Iterable[objects.Task]) -> dict[Place, Owned]:
+    async def find(self, tasks: Iterable[objects.Task]) -> dict[Location, LocationInfo]:
         """Returns all write locations, given the `tasks` that may have processes here."""
         tasks, self.is_complete = list(tasks), False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
@@ -84,7 +84,7 @@ class WriteLocations:
                 complete = False
         self.is_complete = complete
 
-    def _named_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Place, Owned]]:
+    def _named_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Location, LocationInfo]]:
         writers: dict[str, list[str]] = {}
         for task in tasks:
             writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
@@ -95,26 +95,26 @@ class WriteLocations:
             if driver_of(volume.storage) == LOCAL:
                 root, volume_id = self._pools.get(volume.pool, self._config.storage.volumes_folder), volume.meta.id
                 ids, fresh = tuple(writers.get(volume_id, ())), volume.fresh and not volume.HasField("source")
-                owned = Owned(root, root / volume_id / "data", tenant_of(volume), ids, volume.meta.name, fresh)
-                yield Place(DiskStop.PLACE_VOLUME, volume_id), owned
+                owned = LocationInfo(root, root / volume_id / "data", tenant_of(volume), ids, volume.meta.name, fresh)
+                yield Location(DiskStop.PLACE_VOLUME, volume_id), owned
 
-    def _of_task(self, task: objects.Task) -> Iterator[tuple[Place, Owned]]:
+    def _of_task(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
         task_id, config = task.meta.id, self._config
         is_new = not 0 < task.status.started_unix_ms < self._began_unix_ms
 
-        def owned(root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new) -> Owned:
-            return Owned(root, path, tenant_of(task), (task_id,), name, began_empty)
+        def owned(root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new) -> LocationInfo:
+            return LocationInfo(root, path, tenant_of(task), (task_id,), name, began_empty)
 
-        yield Place(DiskStop.PLACE_LOGS, task_id), owned(config.logs.folder, config.logs.folder / task_id)
+        yield Location(DiskStop.PLACE_LOGS, task_id), owned(config.logs.folder, config.logs.folder / task_id)
         for container_id in containers_of(task, task.status):
-            yield Place(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
+            yield Location(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
             if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd:
-                yield Place(DiskStop.PLACE_LAYER, container_id), owned(self._containerd, layer)
+                yield Location(DiskStop.PLACE_LAYER, container_id), owned(self._containerd, layer)
         for first, target in self._anonymous_mounts(task):
             volume_id = mount_plan.anonymous_id(first, target)
             path = self._volumes.path(volume_id)
             yield (
-                Place(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
+                Location(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
                 owned(config.storage.volumes_folder, path, target, is_new and first == task_id),
             )
 

@@ -57,7 +57,7 @@ class FloatingAgent:
         self._in_kernel_s: dict[str, float] = {}  # the same, as last applied to the kernel
         self._yielded_s: dict[str, float] = {}  # address -> when another machine answered for it
         self._connected_rounds = 0  # in a row, without the leader
-        self._given: list[str] = []  # assigned by the cluster, as of the last pass
+        self._assigned: list[str] = []  # assigned by the cluster, as of the last pass
         self._wake = trio.Event()
         self._problems: list[str] = []
 
@@ -71,7 +71,7 @@ class FloatingAgent:
         self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
         if self._failsafe is not None:
             self._failsafe.forget()
-        if self._given or self._kernel.held:
+        if self._assigned or self._kernel.held:
             self._wake.set()
 
     async def run(self) -> None:
@@ -86,10 +86,10 @@ class FloatingAgent:
                     nursery.start_soon(self._announce, address)
                 if self._failsafe is not None and await self._renew_without_leader(self._failsafe):
                     continue
-                with trio.move_on_after(self._rest_s()):
+                with trio.move_on_after(self._sleep_s()):
                     await self._wake.wait()
 
-    def _rest_s(self) -> float:
+    def _sleep_s(self) -> float:
         """Returns the time to sleep. The kernel counts whole seconds, which leaves little once a reply is overdue."""
         if not self._renewed_s:
             return float("inf")
@@ -137,9 +137,11 @@ class FloatingAgent:
     async def _hold(self) -> list[str]:
         """Applies the leases to the kernel, and returns the newly added addresses."""
         own, before = self._view.node(self._node_id), self._kernel.held
-        self._given = self._own_addresses() if own is not None else []
+        self._assigned = self._own_addresses() if own is not None else []
         self._follow_leader()
-        only_voter = bool(self._given) and [each.meta.id for each in self._view.nodes if each.voter] == [self._node_id]
+        only_voter = bool(self._assigned) and [each.meta.id for each in self._view.nodes if each.voter] == [
+            self._node_id
+        ]
         lease_s = max(self._lease_s, ONLY_VOTER_LEASE_S) if only_voter else self._lease_s
         wanted = {}
         for each, renewed_s in self._renewed_s.items():
@@ -163,9 +165,9 @@ class FloatingAgent:
 
     def _follow_leader(self) -> None:
         """Ends the leases of addresses that are no longer assigned here, and renews the rest on an acknowledgement."""
-        self._renewed_s = {each: since_s for each, since_s in self._renewed_s.items() if each in self._given}
-        self._yielded_s = {each: since_s for each, since_s in self._yielded_s.items() if each in self._given}
-        for each in self._given:
+        self._renewed_s = {each: since_s for each, since_s in self._renewed_s.items() if each in self._assigned}
+        self._yielded_s = {each: since_s for each, since_s in self._yielded_s.items() if each in self._assigned}
+        for each in self._assigned:
             last_s = self._renewed_s.get(each, self._yielded_s.get(each, float("-inf")))
             if self._acknowledged_s is not None and self._acknowledged_s > last_s:
                 self._renewed_s[each] = self._acknowledged_s

@@ -39,7 +39,7 @@ ROUND_S = 3600.0  # between collections by age
 NO_PROGRESS_WAIT_S = 10.0  # before a file system that stays full is scanned again; doubled each time
 NO_PROGRESS_WAIT_S_MAX = 900.0
 SAVE_S = 600.0
-ITEMS_TOLD_MAX = 1_000
+ITEMS_LISTED_MAX = 1_000
 FAILURES_MAX = 20
 ALWAYS_ASKED = frozenset({"partial", "unpacked", "upload"})
 Failures = (RuntimeFailure, StorageFailure, OSError, Refused)
@@ -143,8 +143,8 @@ class GarbageCollector:
                 systems = await self._observer.file_systems()
                 _, planned = await self._planned(systems, asked)
                 if request.plan_only:
-                    reply.removed.extend(_told(each.item, each) for each in planned.going)
-                    reply.freed_bytes = sum(each.frees_bytes for each in planned.going)
+                    reply.removed.extend(_space_item(each.item, each) for each in planned.removals)
+                    reply.freed_bytes = sum(each.frees_bytes for each in planned.removals)
                 else:
                     await self._execute(planned, systems, reply)
         except Failures as error:
@@ -173,8 +173,8 @@ class GarbageCollector:
         )
         reply.kinds.extend(_kinds(items))
         if with_items:
-            largest = sorted(items, key=lambda item: -item.size_bytes)[:ITEMS_TOLD_MAX]
-            reply.items.extend(_told(item) for item in largest)
+            largest = sorted(items, key=lambda item: -item.size_bytes)[:ITEMS_LISTED_MAX]
+            reply.items.extend(_space_item(item) for item in largest)
         return reply
 
     def _need(self) -> Need:
@@ -215,7 +215,8 @@ class GarbageCollector:
             after = await self._observer.file_systems()
         full = [each for each in after if each.used_percent >= self._settings.high_percent]
         self._short = {
-            each.id: garbage_plan.what_holds(items, each.id) or "nothing on it is Fairway's" for each in full
+            each.id: garbage_plan.format_retention_reasons(items, each.id) or "nothing on it is Fairway's"
+            for each in full
         }
         return not full
 
@@ -223,7 +224,7 @@ class GarbageCollector:
         self, planned: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
     ) -> None:
         before = {each.id: each for each in systems}
-        for going in planned.going:
+        for going in planned.removals:
             item = going.item
             now = before.get(item.file_system)
             if going.why == "disk" and now is not None and now.used_percent <= self._settings.low_percent:
@@ -244,7 +245,7 @@ class GarbageCollector:
             self._freed.add(item.kind, amount=going.frees_bytes)
             self._removed.add(item.kind)
             reply.freed_bytes += going.frees_bytes
-            reply.removed.append(_told(item, going))
+            reply.removed.append(_space_item(item, going))
             logger.info("freed %d KiB: %s %s (%s)", going.frees_bytes >> 10, item.kind, item.name, _WHY[going.why])
 
     async def _remove(self, item: Item) -> bool:
@@ -309,7 +310,7 @@ _WHY: Mapping[str, str] = {
 }
 
 
-def _told(item: Item, going: Removal | None = None) -> messages.SpaceItem:
+def _space_item(item: Item, going: Removal | None = None) -> messages.SpaceItem:
     return messages.SpaceItem(
         kind=item.kind,
         id=item.id,

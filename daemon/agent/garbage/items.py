@@ -121,7 +121,7 @@ def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) ->
     return found
 
 
-def keepers(digest: str, holders: Iterable[str]) -> list[str]:
+def retaining_hosts(digest: str, holders: Iterable[str]) -> list[str]:
     """Returns the hosts that keep an image when disks fill. Every host computes the same ones, and they differ by
     image (rendezvous hashing: Thaler, Ravishankar, doi 10.1109/90.663936)."""
     ranked = sorted(set(holders), key=lambda node: hashlib.sha256(f"{digest} {node}".encode()).digest())
@@ -134,5 +134,5 @@ def others_that_keep(images: Sequence[objects.Image], nodes: Collection[str], di
     if any(image.manifest_digest == digest and is_project_files(image.meta.name) for image in images):
         return []
     held_by = {node for image in images if image.manifest_digest == digest for node in image.node_ids if node in nodes}
-    found = keepers(digest, held_by)
+    found = retaining_hosts(digest, held_by)
     return found if len(found) == COPIES_KEPT and own not in found else []

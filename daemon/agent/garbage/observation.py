@@ -13,7 +13,7 @@ from daemon.agent.garbage import items as items_plan
 from daemon.agent.garbage.items import Folder
 from daemon.agent.garbage.plan import FileSystem, Item
 from daemon.node.config.sections import Config
-from daemon.node.host.disk_space import used_and_whole_bytes
+from daemon.node.host.disk_space import used_and_total_bytes
 from daemon.node.host.system import System
 from daemon.node.host.view import HostView
 from daemon.node.ids import is_id
@@ -124,7 +124,7 @@ def _file_systems(system: System, places: Iterable[tuple[Path, str]]) -> list[Fi
     found = []
     for device, path in paths.items():
         status = system.statvfs(path)
-        used, whole = used_and_whole_bytes(status)
+        used, whole = used_and_total_bytes(status)
         holds = tuple(dict.fromkeys(held[device]))
         inodes_used = status.f_files - status.f_ffree
         found.append(FileSystem(device, str(path), holds, used, whole, inodes_used, status.f_files))

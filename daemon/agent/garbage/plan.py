@@ -16,7 +16,7 @@ from spec.words import bytes_text
 PRESSURE_UNUSED_MS_MIN = 5_000
 # Among items unused for equally long, the cheapest to restore is removed first.
 ORDER = ("partial", "upload", "unpacked", "image", "log", "volume")
-WORDS_MAX = 3
+ITEMS_NAMED_MAX = 3
 FILL_BYTES_PER_SECOND_MAX = 1 << 30
 
 
@@ -70,7 +70,7 @@ class Removal:
 class GarbagePlan:
     """Lists the removals in order, and by how much file systems would stay above the low watermark."""
 
-    going: Sequence[Removal]
+    removals: Sequence[Removal]
     short_bytes: Mapping[int, int] = field(default_factory=dict)  # file system -> bytes
 
 
@@ -86,7 +86,7 @@ def plan(
     holders = Counter((item.file_system, part) for item in items for part in item.parts)
     needed = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
     gone: set[tuple[str, str]] = set()
-    going: list[Removal] = []
+    removals: list[Removal] = []
     freed: Counter[int] = Counter()
 
     def take(item: Item, why: str) -> None:
@@ -96,7 +96,7 @@ def plan(
             if not holders[item.file_system, part]:
                 frees += size_bytes
         gone.add((item.kind, item.id))
-        going.append(Removal(item, why, frees))
+        removals.append(Removal(item, why, frees))
         freed[item.file_system] += frees
 
     def frees_nothing(item: Item) -> bool:
@@ -126,7 +126,7 @@ def plan(
                 take(item, "disk")
         if freed[each.id] < goal_bytes:
             short[each.id] = goal_bytes - freed[each.id]
-    return GarbagePlan(going, short)
+    return GarbagePlan(removals, short)
 
 
 def _goal_bytes(file_system: FileSystem, low_percent: int) -> int:
@@ -171,17 +171,17 @@ def format_freeing(items: Iterable[Item], file_system: int) -> str:
 
 def _largest(items: Iterable[Item]) -> str:
     most = sorted(items, key=lambda item: (-item.size_bytes, item.name))
-    words = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:WORDS_MAX])
-    return words + (f" and {len(most) - WORDS_MAX} more" if len(most) > WORDS_MAX else "")
+    words = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
+    return words + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
 
 
-def what_holds(items: Iterable[Item], file_system: int) -> str:
+def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
     """Explains why no more can be freed: the reasons that retain the most bytes, without numbers that change."""
     kept: Counter[str] = Counter()
     for item in items:
         if item.file_system == file_system and item.needed_by:
             kept[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
-    return "; ".join(sorted(words for words, _ in kept.most_common(WORDS_MAX)))
+    return "; ".join(sorted(words for words, _ in kept.most_common(ITEMS_NAMED_MAX)))
 
 
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:

@@ -16,16 +16,16 @@ from functools import partial
 import trio
 
 from daemon.agent import project_file_access
-from daemon.agent.images.plan import images_in_turn
+from daemon.agent.images.plan import fetch_order
 from daemon.agent.images.sources import ImageSources, blob_from, holds
 from daemon.agent.reports import Reports
 from daemon.agent.task_failure import TaskFailure
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.view import HostView
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.service import Receive
-from daemon.node.runtime_failures import refused
-from daemon.state.images import further_digests, is_on_demand, keeps_all_images, name_on_hosts, scope_of
+from daemon.node.runtime_failures import as_refusal
+from daemon.state.images import extra_digests, is_on_demand, keeps_all_images, name_on_hosts, scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer
@@ -63,7 +63,7 @@ class ImageAgent:
         view: HostView,
         peers: Peers,
         reports: Reports,
-        room: Room,
+        room: ImageSpace,
         node_id: str,
     ) -> None:
         self._images = images
@@ -79,11 +79,11 @@ class ImageAgent:
         self._held: list[str] = []  # at the last report
         self._reported = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
-        self._ahead: set[str] | None = None  # digests to fetch before a task needs them; None: all
+        self._prefetch_digests: set[str] | None = None  # digests to fetch before a task needs them; None: all
         self._fetching: dict[str, trio.Lock] = {}  # by digest
         self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
-        self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
-        self._at_once = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
+        self._prefetch_lock = trio.Lock()  # one image at a time: they share the link and the disk
+        self._needed_slots = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
 
     def changed(self) -> None:
         """Signals that the view's images have changed, or that an image was loaded here."""
@@ -91,13 +91,13 @@ class ImageAgent:
 
     def follow_tasks(self) -> None:
         """Recomputes which images to prefetch, after a change of the view."""
-        before, cluster = self._ahead, self._view.cluster
+        before, cluster = self._prefetch_digests, self._view.cluster
         on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
         if on_demand and not keeps_all_images(self._view.node(self._node_id)):
-            self._ahead = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
+            self._prefetch_digests = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
         else:
-            self._ahead = None
-        if self._ahead != before:
+            self._prefetch_digests = None
+        if self._prefetch_digests != before:
             self.changed()
 
     async def run(self) -> None:
@@ -120,17 +120,17 @@ class ImageAgent:
         await self._report()
         complete = True
         needed = self.needed()
-        keeps_files = project_file_access.votes(self._view.node(self._node_id))
-        for image in images_in_turn(self._view.images):
+        keeps_files = project_file_access.is_voter(self._view.node(self._node_id))
+        for image in fetch_order(self._view.images):
             if image.manifest_digest not in needed:
-                if self._ahead is not None and image.manifest_digest not in self._ahead:
+                if self._prefetch_digests is not None and image.manifest_digest not in self._prefetch_digests:
                     continue
                 if is_project_files(image.meta.name) and not keeps_files:
                     continue
                 if not self.room.has(image.manifest_digest, image.size_bytes):
                     continue
             try:
-                await self._fetch(image, self._in_advance)
+                await self._fetch(image, self._prefetch_lock)
             except RuntimeFailure as error:
                 logger.warning("image %s: %s", image.meta.name, error)
                 complete = False
@@ -173,7 +173,7 @@ class ImageAgent:
                     while first.manifest_digest not in self._held:
                         await self._reported.park()
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def _remove_unknown(self) -> None:
         nodes, own = self._view.nodes, self._node_id
@@ -194,25 +194,25 @@ class ImageAgent:
             if digest in self.needed():  # by now
                 return
             logger.info("removing image %s: it is not needed here", image.name)
-            self.doubt(digest)
+            self.invalidate(digest)
             await self._images.remove(digest)
             await self._report()
 
     async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
         """Fetches and unpacks the image if necessary. Raises TaskFailure."""
         lock = self._ensuring.setdefault(digest, trio.Lock())  # tasks of one image often come together
-        async with self._watched(digest, f"image {name}", progress), lock:
+        async with self._reporting_progress(digest, f"image {name}", progress), lock:
             if digest not in self._ready:
                 await self._make_ready(digest, name)
 
     async def hold(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
         """Fetches a project's files if necessary, without unpacking them. Raises TaskFailure."""
-        async with self._watched(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
+        async with self._reporting_progress(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
             await self._make_ready(digest, name, unpack=False)
         return next((i for i in self._view.images if i.manifest_digest == digest), objects.Image())
 
     @contextlib.asynccontextmanager
-    async def _watched(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
+    async def _reporting_progress(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
         """Reports the image's progress, whichever task is doing the work."""
 
         async def tell() -> None:
@@ -246,7 +246,7 @@ class ImageAgent:
                     image = next((i for i in self._view.images if i.manifest_digest == digest), None)
                     if image is None:
                         break
-                    await self._fetch(image, self._at_once)
+                    await self._fetch(image, self._needed_slots)
                 if unpack:
                     await self._images.unpack(digest)
                     self._ready.add(digest)
@@ -255,7 +255,7 @@ class ImageAgent:
                 failure = str(error)
         raise TaskFailure(f"{'image ' if unpack else ''}{name} is not available: {failure}")
 
-    def doubt(self, digest: str) -> None:
+    def invalidate(self, digest: str) -> None:
         """Marks an image as possibly incomplete, so that the next `ensure` checks it again."""
         self._ready.discard(digest)
 
@@ -263,14 +263,14 @@ class ImageAgent:
         """Returns the digests of the images that this host's tasks use."""
         tasks = self._view.tasks
         found = {task.image_digest for task in tasks}
-        return found | {digest for task in tasks for digest in further_digests(task.spec.container)}
+        return found | {digest for task in tasks for digest in extra_digests(task.spec.container)}
 
     async def pack(self, digest: str) -> bool:
         """Removes an image's unpacked layers, or returns False if a task here needs it. Raises RuntimeFailure."""
         async with self._ensuring.setdefault(digest, trio.Lock()):
             if digest in self.needed():
                 return False
-            self.doubt(digest)
+            self.invalidate(digest)
             await self._spaces.pack(digest)
             return True
 
@@ -286,7 +286,7 @@ class ImageAgent:
                     return False
             if digest in self.needed():
                 return False
-            self.doubt(digest)
+            self.invalidate(digest)
             self.room.given_up.add(digest)
             await self._images.remove(digest)
             await self._report()
@@ -313,7 +313,7 @@ class ImageAgent:
                     layers_at_once=LAYERS_AT_ONCE_MAX,
                     in_turn=sources.order,
                     keep_part=True,
-                    unpack=lane is self._at_once and not project_files,
+                    unpack=lane is self._needed_slots and not project_files,
                 )
             finally:
                 del self._fetched[digest]

@@ -13,12 +13,12 @@ OTHERS_ASKED_MAX = 8  # hosts that may be fetching it too
 ZONE_LABEL = "zone"
 
 
-def asked(nodes: Iterable[objects.Node], holders: Collection[str], own_id: str) -> list[objects.Node]:
+def hosts_to_ask(nodes: Iterable[objects.Node], holders: Collection[str], own_id: str) -> list[objects.Node]:
     """Returns the hosts to ask, nearest first: some that hold the whole image, and some that may hold part of it by
     now. Hosts that are down come last, and only if they hold it."""
     own = next((node for node in nodes if node.meta.id == own_id), objects.Node())
     others = [node for node in nodes if node.meta.id != own_id and node.api_port]
-    others.sort(key=lambda node: (_down(node), not near(own, node), draw(own_id, node.meta.id)))
+    others.sort(key=lambda node: (_down(node), not near(own, node), tie_breaker(own_id, node.meta.id)))
     whole = [node for node in others if node.meta.id in holders]
     part = [node for node in others if node.meta.id not in holders and not _down(node)]
     return [*whole[:HOLDERS_ASKED_MAX], *part[:OTHERS_ASKED_MAX]]
@@ -50,17 +50,17 @@ def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], ow
     left = set(digests)
     while left:
         counts = {digest: sum(digest in each for each in held.values()) for digest in left}
-        rarest = min(left, key=lambda digest: (counts[digest], draw(own_id, digest)))
+        rarest = min(left, key=lambda digest: (counts[digest], tie_breaker(own_id, digest)))
         left.discard(rarest)
         yield rarest
 
 
-def images_in_turn(images: Iterable[objects.Image]) -> list[objects.Image]:
+def fetch_order(images: Iterable[objects.Image]) -> list[objects.Image]:
     """Sorts images for fetching: those that the fewest hosts hold first, then small before large."""
     return sorted(images, key=lambda image: (len(image.node_ids), image.size_bytes, image.meta.id))
 
 
-def draw(own_id: str, other: str) -> bytes:
+def tie_breaker(own_id: str, other: str) -> bytes:
     """Returns a tie-breaker that differs by host, so that hosts do not all make the same first choice."""
     return hashlib.sha256(f"{own_id} {other}".encode()).digest()
 

@@ -103,7 +103,7 @@ class ImageSources:
         known = self._view.nodes
         if self._project_files:
             known = project_file_access.sources(known, self._own_id)
-        nodes = sources_plan.asked(known, self.holders, self._own_id)
+        nodes = sources_plan.hosts_to_ask(known, self.holders, self._own_id)
         own = self._view.node(self._own_id) or objects.Node()
         able = {node.meta.id: node for node in nodes if node.meta.id not in without and self._has(node.meta.id, digest)}
         nearby = {node_id for node_id, node in able.items() if sources_plan.near(own, node)}
@@ -122,7 +122,7 @@ class ImageSources:
             if not self._layers or trio.current_time() < self._asked_s + ASK_AGAIN_S:
                 return
             async with trio.open_nursery() as nursery:
-                for node in sources_plan.asked(self._view.nodes, self.holders, self._own_id):
+                for node in sources_plan.hosts_to_ask(self._view.nodes, self.holders, self._own_id):
                     nursery.start_soon(self._ask_one, node)
             self._asked_s = trio.current_time()
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
-from daemon.agent.load.scraping import Scraping, Source
+from daemon.agent.load.scraping import Scraper, Source
 from daemon.agent.reports import Reports
 from daemon.agent.tasks.network_mode import address_within
 from daemon.node.host.view import HostView
@@ -41,7 +41,7 @@ class LoadAgent:
         self._groups = groups
         self._inside = inside
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
-        self._scraping = Scraping(inside)
+        self._scraping = Scraper(inside)
         self._wanted = trio.Event()  # set while a service is measured
 
     def changed(self) -> None:
@@ -65,7 +65,7 @@ class LoadAgent:
                 if tasks:
                     loads, took_s = await trio.to_thread.run_sync(self._measure, tasks)
                 for load in loads:
-                    self._scraping.tell(load)
+                    self._scraping.add_values_to(load)
                 self._reports.loads(loads)
                 await self._wanted.wait()
                 sleep = trio.sleep if tasks else beat.sleep  # a rate is measured over a whole interval

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import trio
 
 from daemon.agent.load.prometheus_text import value_of
-from daemon.state.services import key_of
+from daemon.state.services import metric_key
 from net.errors import NetworkError
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
@@ -23,7 +23,7 @@ INTERVAL_S = 2.0  # between two scrapes of one task
 ANSWER_S_MAX = 2.0
 ANSWER_BYTES_MAX = 2 << 20
 AT_ONCE_MAX = 8
-WORDS_CHARACTERS_MAX = 200
+MESSAGE_CHARACTERS_MAX = 200
 PATH_DEFAULT = "/metrics"
 _ACCEPT = ("Accept", "text/plain;version=0.0.4;q=1,*/*;q=0.1")
 
@@ -47,7 +47,7 @@ class _Page:
         return (self.source.task_id, self.port, self.path)
 
 
-class Scraping:
+class Scraper:
     """Scrapes tasks and remembers their latest values."""
 
     def __init__(self, inside: InsideTasks) -> None:
@@ -64,7 +64,7 @@ class Scraping:
             for metric in source.metrics:
                 page = _Page(source, metric.port, metric.path or PATH_DEFAULT)
                 pages.setdefault(page.key, (page, []))[1].append(metric)
-        wanted = {(task_id, key_of(metric)) for (task_id, _, _), (_, found) in pages.items() for metric in found}
+        wanted = {(task_id, metric_key(metric)) for (task_id, _, _), (_, found) in pages.items() for metric in found}
         self._asked_s = {key: asked_s for key, asked_s in self._asked_s.items() if key in pages}
         self._counters = {key: counter for key, counter in self._counters.items() if key in wanted}
         self._values = {
@@ -81,7 +81,7 @@ class Scraping:
                     self._asked_s[key] = now_s
                     nursery.start_soon(self._ask, page, metrics, seats)
 
-    def tell(self, load: TaskLoad) -> None:
+    def add_values_to(self, load: TaskLoad) -> None:
         """Adds a task's latest scraped values to its load."""
         load.scraped.extend(self._values.get(load.task_id, {}).values())
 
@@ -97,7 +97,7 @@ class Scraping:
     ) -> None:
         now_s, task_id = trio.current_time(), page.source.task_id
         for metric, value in zip(metrics, values, strict=True):
-            key = key_of(metric)
+            key = metric_key(metric)
             known = ScrapedValue(metric=key, problem=problem)
             if value is None and not problem:
                 with_labels = " with these labels" if metric.labels else ""
@@ -135,4 +135,4 @@ async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
             words = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             words = "the connection broke"
-    return "", f"GET :{page.port}{without_query(page.path)}: {words}"[:WORDS_CHARACTERS_MAX]
+    return "", f"GET :{page.port}{without_query(page.path)}: {words}"[:MESSAGE_CHARACTERS_MAX]

@@ -13,7 +13,7 @@ from daemon.agent.network.region_calls import RegionCalls
 from daemon.node.host.safe_values import SafeValues
 from daemon.node.host.view import HostView
 from daemon.state.routes import serves_ingress
-from daemon.state.services import called
+from daemon.state.services import external_name
 from daemon.state.tasks import ended, gone
 from net import model
 from net.firewall.faults import PLANNER
@@ -26,7 +26,7 @@ from proto.rules.paths import Path, is_stretched, path_between, site_address, zo
 T = TypeVar("T")
 
 
-class _Many(Generic[T]):
+class _ConvertedItems(Generic[T]):
     """Converts a kind of item that a large cluster has thousands of, rereading only the items that were updated."""
 
     def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
@@ -36,7 +36,7 @@ class _Many(Generic[T]):
         self._position = 0
 
     def of(self, view: HostView) -> Keyed[T]:
-        told = view.told_since(self._position, self._kind)
+        told = view.changed_since(self._position, self._kind)
         if told is None:
             told = list(dict(view.items_of(self._kind)) | self._made)
         changed = {
@@ -71,7 +71,7 @@ class NetworkView:
         self._site: str | None = None  # this host's zone, in a stretched cluster
         self._hosts = self._hosts_from(None)
         self._of_tasks = FaultBoundary(PLANNER)  # by the key of a task's or endpoint's item
-        self._read_anew()
+        self._reset_caches()
 
     def faults(self, view: HostView) -> dict[str, str]:
         """Returns the errors of the objects that cannot be read."""
@@ -86,7 +86,7 @@ class NetworkView:
         """Makes the next `desired` retry whatever failed."""
         self._calls.retry()
         if self._values.boundary.faults or self._of_tasks.faults:
-            self._read_anew()
+            self._reset_caches()
 
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
         """Returns the desired network, or None while the cluster or this host's own node is unknown."""
@@ -113,17 +113,21 @@ class NetworkView:
             mesh=self._http.mesh(view),
             regions=self._calls.regions,
             has_routes=any(each.http.routes for each in self._http.services),
-            floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
+            floating_addresses=self._all(
+                view, "floating", lambda item: _canonical_address(item.key.partition("/")[2]) or None
+            ),
         )
 
-    def _read_anew(self) -> None:
+    def _reset_caches(self) -> None:
         values, of_tasks = self._values, self._of_tasks
         self._made, self._versions = {}, {}
-        self._frontends = _Many[model.Frontend]("frontend", model.FRONTEND_KEY, lambda e: values.frontend(e.frontend))
-        self._networks = _Many[model.NetworkInfo](
-            "network", model.NETWORK_KEY, lambda e: values.network(e.network, called(e.network))
+        self._frontends = _ConvertedItems[model.Frontend](
+            "frontend", model.FRONTEND_KEY, lambda e: values.frontend(e.frontend)
         )
-        self._endpoints = _Many[model.Endpoint](
+        self._networks = _ConvertedItems[model.NetworkInfo](
+            "network", model.NETWORK_KEY, lambda e: values.network(e.network, external_name(e.network))
+        )
+        self._endpoints = _ConvertedItems[model.Endpoint](
             "endpoint", model.ENDPOINT_KEY, lambda item: of_tasks.run(item.key, _endpoint, item.endpoint)
         )
 
@@ -137,9 +141,9 @@ class NetworkView:
         return self._of_tasks.plan(item.key, lambda: _local_task(task), apart)
 
     @staticmethod
-    def _hosts_from(own: objects.Node | None) -> _Many[model.Host]:
+    def _hosts_from(own: objects.Node | None) -> _ConvertedItems[model.Host]:
         """Returns the converter of nodes. `own` is this host in a stretched cluster, and otherwise None."""
-        return _Many("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
+        return _ConvertedItems("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
 
     def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
         version = view.version(kind)
@@ -201,10 +205,10 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
 
 def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.Host | None:
     """Converts a node, or returns None if it has no address block or valid address, so that the rest still works."""
-    address = _readable(node.address)
+    address = _canonical_address(node.address)
     if not node.network.block or not address:
         return None
-    others = [each for each in map(_readable, node.description.addresses) if each not in ("", address)]
+    others = [each for each in map(_canonical_address, node.description.addresses) if each not in ("", address)]
     far = own is not None and path_between(own, node, True) is not Path.DIRECT
     if far:  # its private addresses may be those of other machines here
         address, others = site_address(node), []
@@ -225,7 +229,7 @@ def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.
         daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
         partial=partial,
         far=far,
-        public_address=_readable(node.public_address),
+        public_address=_canonical_address(node.public_address),
         serves_routes=serves_ingress(node),
         open_metrics_port=metrics.number if metrics.open_to_tasks else 0,
     )
@@ -236,7 +240,7 @@ def _closed_metrics_port(node: objects.Node) -> int:
     return 0 if port.open_to_tasks else port.number
 
 
-def _readable(address: str) -> str:
+def _canonical_address(address: str) -> str:
     """Returns the address in the kernel's notation, or "" if it is invalid."""
     try:
         return str(ipaddress.ip_address(address))

@@ -90,7 +90,7 @@ class RegionCalls:
         self.crossings += [Crossing(caller, addresses, e.target.vip, e.port, e) for e in allowed if e.target.vip]
         for target in (each for each in exported if each.export.failover and each.vip):
             for port in (each for each in target.export.ports if reach.allows(caller, target, each)):
-                found = [each for each in allowed if _stands_in(each, target, port)]
+                found = [each for each in allowed if _is_failover_for(each, target, port)]
                 self.fallbacks[caller.service_id, target.service_id, port] = found
                 if port != mesh_port(target):  # the mesh has those calls already
                     self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
@@ -101,7 +101,7 @@ class RegionCalls:
         return [
             remote
             for peer, each in self._remotes[1]
-            if _stands_in(remote := Remote(peer, each, port), target, port)
+            if _is_failover_for(remote := Remote(peer, each, port), target, port)
             and any(matches(one, source) for offered in each.ports if offered.number == port for one in offered.callers)
         ]
 
@@ -119,7 +119,7 @@ def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
     return not peer.round_trip_ms, peer.round_trip_ms, peer.name
 
 
-def _stands_in(remote: Remote, target: Frontend, port: int) -> bool:
+def _is_failover_for(remote: Remote, target: Frontend, port: int) -> bool:
     other, regions = remote.target, target.export.regions
     same = (other.tenant, other.app, other.service, remote.port) == (target.tenant, target.app, target.service, port)
     return same and (not regions or other.region in regions)

@@ -85,7 +85,7 @@ class _Session:
     silence: trio.CancelScope  # ends it
     sequence: int = 0  # of the last report
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
-    news_sequence: int = 0  # of the last one that was more than a heartbeat
+    changes_sequence: int = 0  # of the last one that was more than a heartbeat
     committed: trio.Event = field(default_factory=trio.Event)  # set when that report is committed
     told_heartbeat_ms: int = 0  # by the leader
     shortened: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the wait for the next heartbeat
@@ -123,7 +123,7 @@ class LeaderConnection:
         self._host = host
         self._node_id = node_id
         self._peers = peers
-        self._open_line = open_line
+        self._open_transport = open_line
         self._scope = trio.CancelScope()  # of the session
         self._known_leader = known_leader
         self._candidates = candidates
@@ -133,7 +133,7 @@ class LeaderConnection:
         self._configured_ms = heartbeat_ms
         self._configured_silence_ms_max = silence_ms_max
         self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
-        self._told = False
+        self._heartbeat_assigned = False
         self._fell_silent = False  # the last session
 
     @property
@@ -151,7 +151,7 @@ class LeaderConnection:
         """Holds sessions, one after the other, until cancelled."""
         failures = 0
         while True:
-            if not self._told:
+            if not self._heartbeat_assigned:
                 self._lengthened_ms = self._longer(heartbeats.lengthened_heartbeat_ms(self._host_count()))
             leader = await self._find()
             self._fell_silent = False
@@ -207,7 +207,7 @@ class LeaderConnection:
                 stub.FindLeader(FindLeaderRequest(), timeout=timeout_s)  # type: ignore[arg-type]
             )
         except grpc.aio.AioRpcError as error:
-            self._heed_removal(error)
+            self._check_removed(error)
             if self._lengthened_ms:
                 await self._peers.forget_unconnected(candidate.node_id)
             return
@@ -219,7 +219,7 @@ class LeaderConnection:
     async def _session(self, leader: Leader) -> bool:
         """Runs one session, and returns whether the leader answered at all."""
         self.leader = leader
-        session = _Session(self._open_line(leader), trio.move_on_after(self._silence_s_max))
+        session = _Session(self._open_transport(leader), trio.move_on_after(self._silence_s_max))
         try:
             async with trio.open_nursery() as nursery:
                 self._scope = nursery.cancel_scope
@@ -237,10 +237,10 @@ class LeaderConnection:
     def _note(self, error: BaseException) -> None:
         self.error = (error.details() or error.code().name) if isinstance(error, grpc.aio.AioRpcError) else str(error)
         if isinstance(error, grpc.aio.AioRpcError | Refused):
-            self._heed_removal(error)
+            self._check_removed(error)
         logger.info("session with the leader ended: %s", self.error)
 
-    def _heed_removal(self, error: grpc.aio.AioRpcError | Refused) -> None:
+    def _check_removed(self, error: grpc.aio.AioRpcError | Refused) -> None:
         if is_removal(error):
             self._host.removed()
 
@@ -270,13 +270,13 @@ class LeaderConnection:
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
         """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
-        self._told, session.told_heartbeat_ms = True, self._longer(instruction.heartbeat_ms)
+        self._heartbeat_assigned, session.told_heartbeat_ms = True, self._longer(instruction.heartbeat_ms)
         if session.told_heartbeat_ms < self._lengthened_ms:
             self._lengthened_ms = session.told_heartbeat_ms
             session.shortened.cancel()
 
     def _note_acknowledged(self, session: _Session, instruction: HostInstruction) -> None:
-        if instruction.acknowledged_sequence >= session.news_sequence and not instruction.committing:
+        if instruction.acknowledged_sequence >= session.changes_sequence and not instruction.committing:
             session.committed.set()
         sent_s = None
         while session.sent_s and session.sent_s[0][0] <= instruction.acknowledged_sequence:
@@ -296,7 +296,7 @@ class LeaderConnection:
         address, heartbeat = report.address, HostReport()
         while True:
             if report != heartbeat:
-                session.news_sequence, session.committed = session.sequence + 1, trio.Event()
+                session.changes_sequence, session.committed = session.sequence + 1, trio.Event()
             heartbeat = HostReport(network_revision=report.network_revision, heartbeat_ms=report.heartbeat_ms)
             report.sequence = session.sequence = session.sequence + 1
             session.sent_s.append((session.sequence, trio.current_time()))
@@ -305,7 +305,7 @@ class LeaderConnection:
             except BROKEN:
                 return  # the stream has ended; the reader learns why
             report = await self._next_report(session, heartbeat)
-            while report == heartbeat and await self._pulse(session):
+            while report == heartbeat and await self._send_datagram(session):
                 report = await self._next_report(session, heartbeat)
             if self._host.address() != address:
                 # The existing connection is bound to the old address.
@@ -329,14 +329,14 @@ class LeaderConnection:
         report.heartbeat_ms = self._lengthened_ms
         return report
 
-    async def _pulse(self, session: _Session) -> bool:
+    async def _send_datagram(self, session: _Session) -> bool:
         """Sends a heartbeat datagram in place of one on the stream, and returns whether the leader acknowledged it."""
         sent_s = trio.current_time()
         if not session.pulse_key or sent_s < session.pulses_from_s:
             return False
         session.pulse_number += 1
-        pulse = heartbeats.Pulse(session.pulse_number, session.sequence, session.instruction_count)
-        data = heartbeats.write_pulse(session.pulse_key, self._node_id, pulse)
+        pulse = heartbeats.HeartbeatDatagram(session.pulse_number, session.sequence, session.instruction_count)
+        data = heartbeats.write_heartbeat(session.pulse_key, self._node_id, pulse)
         unacknowledged = bool(session.sent_s)
         answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
         answer = heartbeats.read_answer(session.pulse_key, answered or b"")

@@ -7,7 +7,7 @@ import trio
 from daemon.agent.session.connection import Leader
 from proto.process.signals import Signal
 
-BELIEVED_S_MAX = 5.0  # by then the new address has arrived with the cluster's state
+VALID_S_MAX = 5.0  # by then the new address has arrived with the cluster's state
 
 
 class MovedLeader:
@@ -20,10 +20,10 @@ class MovedLeader:
 
     def note(self, leader: Leader) -> None:
         """Records the address that the leader announced."""
-        self._place, self._until_s = leader, trio.current_time() + BELIEVED_S_MAX
+        self._place, self._until_s = leader, trio.current_time() + VALID_S_MAX
         self._changed.set()
 
-    def better(self, known: Leader | None) -> Leader | None:
+    def resolve(self, known: Leader | None) -> Leader | None:
         """Returns the announced address if it is recent and `known` is not another leader, and otherwise `known`."""
         if self._place is None or trio.current_time() > self._until_s:
             return known

@@ -26,7 +26,7 @@ from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.runner import Readiness
 from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
-from daemon.agent.tasks.templates import filled
+from daemon.agent.tasks.templates import expand_templates
 from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
 from daemon.node.host.view import HostView
 from daemon.state.tasks import gone
@@ -87,7 +87,7 @@ class ContainerHost:
         fence_kill: Callable[[str], FenceKill | None],
         restore_gate: RestoreGate,
     ) -> None:
-        self._dump_gate = restore_gate
+        self._restore_gate = restore_gate
         self._runtime = runtime
         self._network = network
         self._volumes = volumes
@@ -105,7 +105,7 @@ class ContainerHost:
         self._hooks = TaskHooks(runtime, folders.notes)
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
-        self._probe_seats = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
+        self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
         self.withdrawn = withdrawn
         self.changed = changed
 
@@ -116,7 +116,7 @@ class ContainerHost:
                 return await self._try_start(task, progress)
             except (NotFound, AlreadyExists):
                 # The image was removed since the check, or an earlier try left a half-created container.
-                self._images.doubt(task.image_digest)
+                self._images.invalidate(task.image_digest)
                 await self._runtime.delete(task.meta.id)
                 return await self._try_start(task, progress)
         except (RuntimeFailure, NetworkError, StorageFailure, OSError, TaskFailure) as error:
@@ -125,8 +125,8 @@ class ContainerHost:
             raise TaskFailure(str(error), exit_code) from error
 
     async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
-        task = filled(task, self._view)
-        self._notes.note_making(task.meta.id)
+        task = expand_templates(task, self._view)
+        self._notes.note_creating(task.meta.id)
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
@@ -164,7 +164,9 @@ class ContainerHost:
             async with network_maker(task, self._runtime) as make:
                 namespace = await self._network.create_task_network(task.meta.id, task.address, make)
         owner = network_owner(task, self._view)
-        around = spec if owner is task else filled(owner, self._view).spec.container  # DNS follows the network
+        around = (
+            spec if owner is task else expand_templates(owner, self._view).spec.container
+        )  # DNS follows the network
         hostname = host_name(around, owner.meta.id)
         names, gateway = "", LOOPBACK
         if owner.spec.networks:
@@ -277,7 +279,7 @@ class ContainerHost:
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
         """See TaskHost."""
-        await self._dump_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
+        await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
 
     async def _wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -325,7 +327,7 @@ class ContainerHost:
             await self._wait_listening(task, pid, tell)
             await self._wait_admitted(task, tell)
 
-        way = Way(address_within(task), connect, execute, self._probe_seats)
+        way = Way(address_within(task), connect, execute, self._probe_limiter)
         await TaskProbes(task.spec.container.probes, check, way, known, report).run(reachable)
 
     async def _wait_unhealthy(

@@ -17,7 +17,7 @@ from daemon.agent.task_failure import TaskFailure
 from daemon.agent.tasks.container import LABEL_APP, LABEL_TASK
 from daemon.agent.tasks.etc_files import NAMES, TaskFolders
 from daemon.agent.tasks.network_mode import host_name
-from daemon.agent.tasks.templates import filled
+from daemon.agent.tasks.templates import expand_templates
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.facts import memory_bytes
 from daemon.node.host.view import HostView
@@ -36,7 +36,7 @@ LABEL_DEBUG = "fairway.debug"  # the id of the task
 AT_ONCE_MAX = 8
 MEMORY_BYTES_MAX = 256 << 20  # of one
 SPARE_BYTES_MIN = 128 << 20  # of the host's memory, beside that
-IMAGE_NEWS_S_MAX = 10.0  # the host may have yet to hear of an image that has just been pulled
+IMAGE_WAIT_S_MAX = 10.0  # the host may have yet to hear of an image that has just been pulled
 POLL_INTERVAL_S = 0.1
 CLEAN_INTERVAL_S = 60.0
 REMOVE_S_MAX = 30.0
@@ -111,7 +111,7 @@ class DebugContainers:
                 spec=spec_of(start),
                 resources=objects.Resources(memory_limit_bytes=MEMORY_BYTES_MAX),
                 labels={LABEL_DEBUG: task.meta.id, LABEL_TASK: task.meta.name, LABEL_APP: task.app},
-                hostname=host_name(filled(task, self._view).spec.container, task.meta.id),
+                hostname=host_name(expand_templates(task, self._view).spec.container, task.meta.id),
                 files=self._files(task.meta.id),
                 joined=Joins(task.meta.id, joining.ALL),
                 confined=apparmor.confines(process_id),  # else it could not look at the task's processes
@@ -119,7 +119,7 @@ class DebugContainers:
         )
 
     async def _wait_known(self, digest: str) -> None:
-        with trio.move_on_after(IMAGE_NEWS_S_MAX):
+        with trio.move_on_after(IMAGE_WAIT_S_MAX):
             while all(image.manifest_digest != digest for image in self._view.images):  # noqa: ASYNC110
                 await trio.sleep(POLL_INTERVAL_S)
 

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 POST_START_S_MAX = 600.0  # of one hook
 END_SEEN_S = 0.5  # within which the end of the container is noticed, which ends its hooks too
 OUTPUT_BYTES_MAX = 4096  # the last ones are kept
-WORDS_CHARACTERS_MAX = 200
+MESSAGE_CHARACTERS_MAX = 200
 STARTED = "post_start.done"
 STOPPING = "pre_stop.begun"
 
@@ -83,7 +83,7 @@ class TaskHooks:
         if code == 0:
             return ""
         last = output.decode(errors="replace").strip().rpartition("\n")[2].strip()
-        return f"exit code {code}" + (f": {last[:WORDS_CHARACTERS_MAX]}" if last else "")
+        return f"exit code {code}" + (f": {last[:MESSAGE_CHARACTERS_MAX]}" if last else "")
 
 
 def _named(number: int, hook: objects.Hook, count: int) -> str:

@@ -12,12 +12,12 @@ from daemon.state.permissions import (
     DEVICE,
     LOG_RECEIVER,
     MOUNT,
-    Ask,
-    Asker,
+    HostAccess,
+    Requester,
     applies,
-    asks,
     confines,
     refused,
+    required_access,
 )
 from proto import objects_pb2 as objects
 from proto.rules.addresses import pools_of
@@ -35,8 +35,8 @@ class HostGuard:
     def check(self, task: objects.Task) -> None:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
-        asker = Asker.of(task)
-        lacking = refused(asks(task.spec.container), asker, task.node_id, self._own, permissions)
+        asker = Requester.of(task)
+        lacking = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
         if lacking:
             words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in lacking)
             raise TaskFailure(f"this host does not let it {words}")
@@ -44,7 +44,7 @@ class HostGuard:
     def confined(self, task: objects.Task) -> bool:
         """Returns whether the task gets Fairway's AppArmor profile if it names none."""
         cluster = self._view.cluster
-        return Asker.of(task).is_strict or (cluster is not None and confines(cluster))
+        return Requester.of(task).is_strict or (cluster is not None and confines(cluster))
 
     def is_isolated(self, task: objects.Task) -> bool:
         """Returns whether the task's tenant is isolated. A host's view contains only isolated tenants."""
@@ -52,8 +52,8 @@ class HostGuard:
 
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
-        ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
-        return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
+        ask = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
+        return not refused([ask], Requester.of(task), task.node_id, self._own, self._permissions())
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
@@ -69,7 +69,7 @@ class HostGuard:
     def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
         """Returns CIDRs that count as this host for the log receiver, since the host can reach all tenants' tasks."""
         cluster = self._view.cluster
-        return pools_of(cluster.network) if cluster is not None and Asker.of(task).is_strict else ()
+        return pools_of(cluster.network) if cluster is not None and Requester.of(task).is_strict else ()
 
     def mounts(self, task: objects.Task) -> AllowedPaths:
         found = self._paths(task, MOUNT)
@@ -83,7 +83,7 @@ class HostGuard:
         return tuple(path for path, _ in self._paths(task, DEVICE))
 
     def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:
-        asker = Asker.of(task)
+        asker = Requester.of(task)
         return [
             (Path(each.value), each.read_only)
             for each in self._permissions()

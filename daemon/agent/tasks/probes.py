@@ -45,13 +45,13 @@ class TaskProbes:
 
     async def run(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
         """Probes until the task must be replaced. `wait_reachable` returns when others can reach the task."""
-        self._tell()
+        self._report_readiness()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._rollout_limits, wait_reachable)
+            nursery.start_soon(self._run_probes, wait_reachable)
             await self._failed.wait()
             nursery.cancel_scope.cancel()
 
-    async def _rollout_limits(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
+    async def _run_probes(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
         if "start" in self._waits:
             await run_probe(Kind.START, self._probes.start, self._way, self._note_start)
             if "start" in self._waits:
@@ -64,7 +64,7 @@ class TaskProbes:
             if "reach" in self._waits:
                 await wait_reachable(self._note_reachable)
                 del self._waits["reach"]
-                self._tell()
+                self._report_readiness()
             if self._check is not None:
                 before = objects.HEALTH_STARTING if "check" in self._waits else objects.HEALTH_HEALTHY
                 nursery.start_soon(run_healthcheck, self._check, self._execute_check, self._note_check, before)
@@ -110,14 +110,14 @@ class TaskProbes:
             self._waits.pop(part, None)
         else:
             self._waits[part] = words
-        self._tell()
+        self._report_readiness()
 
     def _end(self, words: str) -> None:
         self._dead = words
-        self._tell()
+        self._report_readiness()
         self._failed.set()
 
-    def _tell(self) -> None:
+    def _report_readiness(self) -> None:
         if self._dead:
             self._report(Readiness(False, objects.HEALTH_UNHEALTHY, f"unhealthy: {self._dead}"))
         elif not self._waits:

@@ -26,7 +26,7 @@ _END = ".end"  # beside the task's folder, which may be removed before the leade
 class SavedTaskState:
     folder: Path  # `TaskFolders.notes`
 
-    def note_making(self, task_id: str) -> None:
+    def note_creating(self, task_id: str) -> None:
         """Marks the task as unstarted, before its container is created. Raises OSError."""
         (self.folder / task_id).mkdir(parents=True, exist_ok=True)
         (self.folder / task_id / _UNSTARTED).touch()

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from spec.templates import TemplateError
 
 
-def filled(task: objects.Task, view: HostView) -> objects.Task:
+def expand_templates(task: objects.Task, view: HostView) -> objects.Task:
     """Returns the task with its templates expanded. Raises TaskFailure."""
     node = view.node(task.node_id)
     try:

@@ -56,8 +56,8 @@ class UsageCollector:
         self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
         self._listeners: list[Listener] = []
         self._sampled = Signal()
-        self._looked: UsageSample | None = None
-        self._looking = trio.Lock()
+        self._last_reading: UsageSample | None = None
+        self._reading_lock = trio.Lock()
         self._began_unix_ms = clock.unix_ms()
         self._oom_kills_seen: dict[str, int] = {}  # by task id
         self._oom_kills: Counter[Slot] = Counter()
@@ -85,12 +85,15 @@ class UsageCollector:
                     logger.exception("a sample of this host's usage could not be processed")
             await beat.sleep(INTERVAL_S)
 
-    async def look(self) -> UsageSample:
+    async def read_now(self) -> UsageSample:
         """Returns the current counters, without rates or events. Concurrent callers share one reading."""
-        async with self._looking:
-            if self._looked is None or not 0 <= clock.monotonic_s() - self._looked.monotonic_s < SAMPLE_REUSED_S:
-                self._looked = await self._poll()
-            return self._looked
+        async with self._reading_lock:
+            if (
+                self._last_reading is None
+                or not 0 <= clock.monotonic_s() - self._last_reading.monotonic_s < SAMPLE_REUSED_S
+            ):
+                self._last_reading = await self._poll()
+            return self._last_reading
 
     async def _poll(self) -> UsageSample:
         volumes, disks = await self._volumes(), await self._disks()

@@ -109,7 +109,7 @@ class HostVolumes:
 
     def _begin(self, nursery: trio.Nursery, volume_id: str) -> None:
         self.host.roles[volume_id] = Role(self.host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]
-        nursery.start_soon(self._keep, volume_id)
+        nursery.start_soon(self._run_roles, volume_id)
 
     def _follow_claims(self) -> None:
         """Passes the leased claims to the renewer, even expired ones: their tasks may run until a copy takes over."""
@@ -131,12 +131,12 @@ class HostVolumes:
     def _is_own(self, volume_id: str) -> bool:
         return volume_id in self._wanted and self._wanted[volume_id].node_id == self.host.node_id
 
-    async def _keep(self, volume_id: str) -> None:
+    async def _run_roles(self, volume_id: str) -> None:
         """Runs a volume's successive roles."""
         host = self.host
         while True:
             if not self._is_own(volume_id):
-                await self._let_go(host.roles[volume_id])
+                await self._unmount_unclaimed(host.roles[volume_id])
             if (volume := self._wanted.get(volume_id)) is None:
                 break
             before = host.roles[volume_id]
@@ -148,7 +148,7 @@ class HostVolumes:
         del host.roles[volume_id]
         host.reports.forget_volume(volume_id)
 
-    async def _let_go(self, role: Role) -> None:
+    async def _unmount_unclaimed(self, role: Role) -> None:
         """Unmounts a volume whose claim is not this host's, once its tasks are gone."""
         holds = self.host.holds
         while (hold := holds.get(role.id)) is not None and not self._is_own(role.id):

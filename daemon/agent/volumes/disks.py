@@ -14,7 +14,7 @@ from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config
 from daemon.node.host.conditions import pool_conditions
 from daemon.node.ids import new_id
-from daemon.node.process.systemd import detaching
+from daemon.node.process.systemd import detach_prefix
 from proto.objects_pb2 import Volume
 from proto.process import beat
 from proto.storage_pb2 import HostStorage, Pool, UnusedData, VolumeFind
@@ -49,7 +49,7 @@ def holds_of(config: Config) -> Holds:
         mounts_folder(config),
         config.containerd.cgroup_parent,
         config.storage.watchdog,
-        lambda: detaching(f"fairway-fence-{new_id()}", *_FENCE_UNIT),
+        lambda: detach_prefix(f"fairway-fence-{new_id()}", *_FENCE_UNIT),
     )
 
 

@@ -144,9 +144,11 @@ class Renewer:
             request, successors = self._plan.request(), self._plan.to_ask(sent_s)
         if successors and not self._asks_successors:
             names = ", ".join(sorted({each.name for each in successors}))
-            self._tell(partial(logger.warning, "the leader does not renew leases; asking %s for promises", names))
+            self._call_on_main_thread(
+                partial(logger.warning, "the leader does not renew leases; asking %s for promises", names)
+            )
         elif self._asks_successors and not successors:
-            self._tell(partial(logger.info, "no longer asking for promises"))
+            self._call_on_main_thread(partial(logger.info, "no longer asking for promises"))
         self._asks_successors = bool(successors)
         if request.claims and (leader := self._leader) is not None:
             self._failed = False
@@ -163,7 +165,7 @@ class Renewer:
         with self._changing():
             self._plan.granted(request, call.result(), sent_s, clock.boot_s())
         if request.stop_id:
-            self._tell(self._extended.set)
+            self._call_on_main_thread(self._extended.set)
 
     def _promised(self, successor: Successor, sent_s: float, call: grpc.Future[PromiseReply]) -> None:
         if not call.cancelled() and call.exception() is None:
@@ -178,9 +180,9 @@ class Renewer:
             yield
             if self._holds.leases() != before:
                 self._holds.save()
-                self._tell(lambda: self._answered.set())  # the main thread replaces this event
+                self._call_on_main_thread(lambda: self._answered.set())  # the main thread replaces this event
 
-    def _tell(self, news: Callable[[], None]) -> None:
+    def _call_on_main_thread(self, news: Callable[[], None]) -> None:
         with contextlib.suppress(trio.RunFinishedError):
             self._token.run_sync_soon(news)
 

@@ -46,10 +46,10 @@ class Presence:
         self._plain = plain
         self._open_claimed = open_claimed
         self._changed = Signal()
-        self._look = Signal()
+        self._poll_now = Signal()
         self._versions: tuple[int, ...] = ()
         self._seen: set[str] = set()  # ids of plain folders that were there
-        self._told: set[str] = set()  # and of those with a report
+        self._reported_ids: set[str] = set()  # and of those with a report
         self._all_used_at: tuple[set[str], int] | None = None  # what was known when no folder was left over
 
     def changed(self) -> None:
@@ -59,7 +59,7 @@ class Presence:
         versions = view.version("volume"), view.version("sought"), view.complete
         if versions != self._versions:
             self._versions = versions
-            self._look.set()
+            self._poll_now.set()
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
         """Opens a volume for a task, waiting as long as its data is missing. Raises StorageFailure."""
@@ -89,7 +89,7 @@ class Presence:
         _check_found(volume)
         view, volume_id = self._host.view, volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
-            self._look.set()
+            self._poll_now.set()
             raise replica.missing(self._plain.path(volume_id).parent)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._seen.add(volume_id)
@@ -116,7 +116,7 @@ class Presence:
         """Reports until cancelled."""
         view = self._host.view
         while True:
-            look = self._look.next
+            look = self._poll_now.next
             if view.complete:
                 try:
                     await self._report_folders()
@@ -138,9 +138,9 @@ class Presence:
         there = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
         folders = self._folders()
         self._seen = (self._seen | there) & folders.keys()
-        for volume_id in self._told - folders.keys() - self._host.roles.keys():
+        for volume_id in self._reported_ids - folders.keys() - self._host.roles.keys():
             reports.forget_volume(volume_id)
-        self._told = {*folders}
+        self._reported_ids = {*folders}
         for volume_id, volume in folders.items():
             if volume_id in there:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))

@@ -167,7 +167,7 @@ class Primary(Role):
             except (StorageFailure, OSError) as error:
                 report.failed[volume.move.id] = format_error(error)
                 return math.inf
-        return min(await self._replicate(), await self._measure(), await self._rest())
+        return min(await self._replicate(), await self._measure(), await self._unmount_if_idle())
 
     def _forget_tasks(self) -> None:
         left = [*filter(self.host.has_task, self.hold.tasks)]
@@ -291,7 +291,7 @@ class Primary(Role):
                 self._mark_problem = ""
             except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
                 self._mark_problem = format_error(error)
-        self._tell_copies()
+        self._report_copies()
         return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
 
     async def _mark(self) -> None:
@@ -303,7 +303,7 @@ class Primary(Role):
         self._sending.newest, self._dirty = Point(name, taken), in_use
         self.changed.set()
 
-    def _tell_copies(self) -> None:
+    def _report_copies(self) -> None:
         del self.report.copies[:]
         self.report.copies.extend(self._sending.copies(self.clean))
         for each in self.report.copies:
@@ -319,7 +319,7 @@ class Primary(Role):
             self.report.full = space.is_full(status, self.volume.full)
         return max(beat.due(MEASURE_S) - trio.current_time(), 0)
 
-    async def _rest(self) -> float:
+    async def _unmount_if_idle(self) -> float:
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""
         if self._used_s is None or self._in_use or self._sending.busy:
             return math.inf
@@ -341,7 +341,7 @@ class Primary(Role):
                     await self.driver.unmount()
                 await self._mark()
             sending.follow(self._covered_copies())
-            self._tell_copies()
+            self._report_copies()
             self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
             if not self._delivered:
                 return math.inf

@@ -21,7 +21,7 @@ from storage.volumes import LocalVolumes
 logger = logging.getLogger(__name__)
 
 RETRY_S = 5.0
-REST_S = 1.0  # tasks are forgotten many at a time
+PAUSE_S = 1.0  # tasks are forgotten many at a time
 
 
 class VolumeRemover:
@@ -33,12 +33,12 @@ class VolumeRemover:
         self._reports = reports
         self._discarded: set[str] = set()  # ids; the cluster has not forgotten them yet
         self._wake = trio.Event()
-        self._look = trio.Event()
+        self._check_forgotten = trio.Event()
 
     def changed(self) -> None:
         """Signals a change of the view that may affect volumes."""
         self._wake.set()
-        self._look.set()
+        self._check_forgotten.set()
 
     async def run(self) -> None:
         """Runs until cancelled."""
@@ -70,10 +70,10 @@ class VolumeRemover:
 
     async def _follow_forgotten(self) -> None:
         while True:
-            await self._look.wait()
-            self._look = trio.Event()
+            await self._check_forgotten.wait()
+            self._check_forgotten = trio.Event()
             await self._remove_forgotten()
-            await trio.sleep(REST_S)
+            await trio.sleep(PAUSE_S)
 
     async def _remove_forgotten(self) -> None:
         if not (self._view.complete and self._view.names_logs):

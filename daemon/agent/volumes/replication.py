@@ -10,7 +10,7 @@ import grpc
 import trio
 
 from daemon.agent.volumes.role import Role, format_error
-from daemon.node.rpc.relay import begun, host_method, relay
+from daemon.node.rpc.relay import host_method, relay, with_first
 from proto.process.side_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from spec.volumes.storage import full_name
@@ -23,7 +23,7 @@ CHUNK_BYTES = 1 << 20
 CHUNKS_AHEAD_MAX = 2
 ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
-FAILURES_UNTOLD_MAX = 2
+FAILURES_UNREPORTED_MAX = 2
 BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
 _NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
 
@@ -43,7 +43,7 @@ class _Sender:
     stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
     busy: bool = False
     failures: int = 0  # in a row
-    cramped: bool = False  # the copy had no room for the changes beside its last point
+    out_of_space: bool = False  # the copy had no room for the changes beside its last point
 
 
 class Sending:
@@ -108,12 +108,12 @@ class Sending:
                     await role.changed.next.wait()
                 try:
                     await self._update(sender)
-                    sender.failures, sender.told.problem, sender.cramped = 0, "", False
+                    sender.failures, sender.told.problem, sender.out_of_space = 0, "", False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
-                    sender.cramped = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
-                    if sender.failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
+                    sender.out_of_space = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
+                    if sender.failures > FAILURES_UNREPORTED_MAX and not sender.told.problem:
                         sender.told.problem = format_error(error)
                         logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
                 sender.busy = False
@@ -138,7 +138,7 @@ class Sending:
             await self._readable()
             here = {*await role.driver.points()}
             common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
-            parent = max((name for name in common if name != point.name and not sender.cramped), default="")
+            parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")
             sender.needs = {parent, point.name}
         has = {*there.points}
         if there.newest != point.name:
@@ -169,7 +169,9 @@ class Sending:
             with trio.move_on_after(STALLED_S_MAX) as stalled:
                 async with self._role.host.transfers, trio.open_nursery() as nursery:
                     nursery.start_soon(read, stalled)
-                    await relay(channel, host_method("WriteCopy"), begun(WriteCopyRequest(start=header), get.receive))
+                    await relay(
+                        channel, host_method("WriteCopy"), with_first(WriteCopyRequest(start=header), get.receive)
+                    )
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
         if stalled.cancelled_caught:

@@ -122,10 +122,10 @@ class Role:
                 if (problem := format_error(error)) != self.report.problem:
                     logger.warning("volume %s: %s", full_name(self.volume), problem)
                 self.report.problem, self.report.missing = problem, isinstance(error, Missing)
-                self.tell()
+                self.send_report()
                 await trio.sleep(RETRY_S)
                 continue
-            self.tell()
+            self.send_report()
             with trio.move_on_after(wait_s):
                 await changed.wait()
 
@@ -136,7 +136,7 @@ class Role:
             each for each in {*points} - known if not each.startswith(COPY_PREFIX)
         )
 
-    def tell(self) -> None:
+    def send_report(self) -> None:
         self.host.reports.volume(self.report)
 
     @contextlib.contextmanager

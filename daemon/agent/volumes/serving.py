@@ -22,7 +22,7 @@ from storage import population
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_folder
 
-NEWS_S_MAX = 5.0  # the caller may have heard of a change before this host
+VIEW_LAG_S_MAX = 5.0  # the caller may have heard of a change before this host
 
 
 class VolumeServing:
@@ -57,7 +57,7 @@ class VolumeServing:
 
     async def _copy(self, header: messages.CopyHeader, node_id: str) -> Copy:
         """Returns the copy for the caller's claim: only the current claim's holder may write to it. Raises Refused."""
-        with trio.move_on_after(NEWS_S_MAX if header.claim else 0):
+        with trio.move_on_after(VIEW_LAG_S_MAX if header.claim else 0):
             while True:
                 role = self._host.roles.get(header.volume_id)
                 if isinstance(role, Copy) and (role.volume.node_id, role.report.claim) == (node_id, header.claim):
@@ -69,7 +69,7 @@ class VolumeServing:
     async def files(self, volume_id: str, snapshot_id: str = "") -> AsyncIterator[Path]:
         """Yields the folder of a volume, and keeps the volume from moving meanwhile. Raises StorageFailure."""
         volume = None
-        with trio.move_on_after(NEWS_S_MAX if volume_id else 0):
+        with trio.move_on_after(VIEW_LAG_S_MAX if volume_id else 0):
             while (volume := self._host.view.volume(volume_id)) is None:  # noqa: ASYNC110 only after a change
                 await trio.sleep(POLL_INTERVAL_S / 4)
         if volume is None:

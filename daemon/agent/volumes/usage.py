@@ -8,7 +8,7 @@ from daemon.agent.usage.samples import VolumeSample
 from daemon.agent.volumes import space
 from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.role import Host
-from daemon.node.host.disk_space import used_and_whole_bytes
+from daemon.node.host.disk_space import used_and_total_bytes
 from spec.volumes.storage import Can, capabilities
 
 
@@ -18,7 +18,7 @@ async def sample_volumes(host: Host) -> list[VolumeSample]:
 
     async def measure(role: Primary) -> None:
         if (status := await space.measure(role.driver)) is not None:
-            (used, whole), meta = used_and_whole_bytes(status), role.volume.meta
+            (used, whole), meta = used_and_total_bytes(status), role.volume.meta
             names = meta.id, meta.tenant or "default", role.volume.app, meta.name
             found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail))
 

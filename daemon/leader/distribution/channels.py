@@ -119,7 +119,7 @@ class Channels:
             return set()
         touched, sides = {service_id}, set(self._sides.get(service_id, ()))
         for channel in sides:
-            self._tie(service_id, channel, present=False)
+            self._set_side(service_id, channel, present=False)
         if before is not None:
             touched |= self._index(service_id, before, present=False)
             del self._services[service_id]
@@ -129,19 +129,19 @@ class Channels:
             for policy_id in _at(self._policies_at, _places(after.named)):
                 for side, selector in self._policies[policy_id].selectors:
                     if matches(selector, after.named):
-                        self._tie(service_id, (side, policy_id), present=True)
+                        self._set_side(service_id, (side, policy_id), present=True)
         for side, policy_id in sides.union(self._sides.get(service_id, ())):
             if side == _SELECTED:
-                touched.update(self._note_public(policy_id))
+                touched.update(self._update_public(policy_id))
         return touched
 
     def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
         """Returns the services that its routes may lead to."""
         tenant, app = service.named.tenant, service.named.app
         for place in _places(service.named):
-            _enter(self._services_at, place, service_id, present=present)
+            _set_member(self._services_at, place, service_id, present=present)
         for name in service.routes_to:
-            _enter(self._routed, (tenant, app, name), service_id, present=present)
+            _set_member(self._routed, (tenant, app, name), service_id, present=present)
         of_app = self._services_at.get((tenant, app), ()) if service.routes_to else ()
         return {each for each in of_app if self._services[each].named.service in service.routes_to}
 
@@ -153,25 +153,25 @@ class Channels:
         if before is not None:
             del self._policies[policy_id]
             for side, selector in before.selectors:
-                _enter(self._policies_at, (selector.tenant, selector.app), policy_id, present=False)
+                _set_member(self._policies_at, (selector.tenant, selector.app), policy_id, present=False)
                 for service_id in list(self._members.get((side, policy_id), ())):
-                    self._tie(service_id, (side, policy_id), present=False)
+                    self._set_side(service_id, (side, policy_id), present=False)
                     touched.add(service_id)
         if after is not None:
             self._policies[policy_id] = after
             for side, selector in after.selectors:
-                _enter(self._policies_at, (selector.tenant, selector.app), policy_id, present=True)
+                _set_member(self._policies_at, (selector.tenant, selector.app), policy_id, present=True)
                 for service_id in self._services_at.get((selector.tenant, selector.app), ()):
                     if matches(selector, self._services[service_id].named):
-                        self._tie(service_id, (side, policy_id), present=True)
+                        self._set_side(service_id, (side, policy_id), present=True)
                         touched.add(service_id)
-        return touched.union(self._note_public(policy_id))
+        return touched.union(self._update_public(policy_id))
 
-    def _tie(self, service_id: str, channel: Channel, *, present: bool) -> None:
-        _enter(self._members, channel, service_id, present=present)
-        _enter(self._sides, service_id, channel, present=present)
+    def _set_side(self, service_id: str, channel: Channel, *, present: bool) -> None:
+        _set_member(self._members, channel, service_id, present=present)
+        _set_member(self._sides, service_id, channel, present=present)
 
-    def _note_public(self, policy_id: str) -> Collection[str]:
+    def _update_public(self, policy_id: str) -> Collection[str]:
         """Updates whether a policy guards a published port. Returns its peers if that changed."""
         selected = self._members.get((_SELECTED, policy_id), ())
         public = any(self._services[each].published for each in selected) and self._policies[policy_id].ingress
@@ -225,7 +225,7 @@ def _at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
     return {each for place in places for each in index.get(place, ())}
 
 
-def _enter(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:
+def _set_member(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:
     if present:
         index.setdefault(key, set()).add(member)
     elif key in index:

@@ -21,7 +21,7 @@ class _Wait:
 
     settled: int
     revision: int
-    matters: Collection[str]
+    topics: Collection[str]
     hosts: set[str]
 
 
@@ -48,13 +48,13 @@ class Confirmations:
             return self._confirmed.get(node_id, 0)
         return min((wait.settled for wait in self._waits[node_id]), default=self.revision)
 
-    def expect(self, matters: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
+    def expect(self, topics: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
         """Starts waiting for these hosts to confirm the newest revision."""
         hosts = {each for each in node_ids if each in self._waits and self._confirmed.get(each, 0) < self.revision}
         if not hosts:
             return
-        wait = _Wait(self.revision - 1 if settled is None else settled, self.revision, matters, hosts)
-        for matter in matters:
+        wait = _Wait(self.revision - 1 if settled is None else settled, self.revision, topics, hosts)
+        for matter in topics:
             self._open.setdefault(matter, Counter())[wait.settled] += 1
         for node_id in list(hosts):
             self._waits[node_id].append(wait)
@@ -77,12 +77,12 @@ class Confirmations:
         self.expect([ANY], [node_id], self._confirmed.get(node_id, 0))
         return bool(self._waits[node_id])
 
-    def set_down(self, node_id: str) -> None:
+    def mark_down(self, node_id: str) -> None:
         self._release(node_id, self.revision)
         self._waits.pop(node_id, None)
 
     def forget(self, node_id: str) -> None:
-        self.set_down(node_id)
+        self.mark_down(node_id)
         self._confirmed.pop(node_id, None)
 
     def _release(self, node_id: str, revision: int) -> None:
@@ -94,7 +94,7 @@ class Confirmations:
                 self._close(wait)
 
     def _close(self, wait: _Wait) -> None:
-        for matter in wait.matters:
+        for matter in wait.topics:
             counts = self._open[matter]
             counts[wait.settled] -= 1
             if not counts[wait.settled]:

@@ -36,7 +36,7 @@ from spec.http.service import INGRESS_LABEL
 # The store's own object, or digests of images, of which an own item is made when it is sent.
 Source = objects.Task | objects.Volume | list[str]
 OwnItem = tuple[str, Source | None, str]  # key, None where there is none any more, node id
-HOLDERS_TOLD_MAX = 16  # of an image, besides the voters; hosts find further sources among each other
+HOLDERS_SENT_MAX = 16  # of an image, besides the voters; hosts find further sources among each other
 
 
 @dataclass(frozen=True)
@@ -179,7 +179,11 @@ class HostStates:
         if self._endpoints.faults:
             self._rederive.add(change.id)
         before, after = cast(objects.Service | None, change.before), cast(objects.Service | None, change.after)
-        if before is not None and after is not None and _as_traffic_goes(before) != _as_traffic_goes(after):
+        if (
+            before is not None
+            and after is not None
+            and _service_endpoint_inputs(before) != _service_endpoint_inputs(after)
+        ):
             for task in self._store.table(objects.Task).by("service", change.id):
                 items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
         return items
@@ -191,7 +195,7 @@ class HostStates:
         if _has_vote(before) != _has_vote(after):
             for image in self._store.table(objects.Image):
                 items |= _plain_items("images", image.meta.id, self._store)
-        if before is None or after is None or _as_endpoints_see(before) != _as_endpoints_see(after):
+        if before is None or after is None or _node_endpoint_inputs(before) != _node_endpoint_inputs(after):
             for task in self._store.table(objects.Task).by("node", change.id):
                 items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
         return items
@@ -316,9 +320,9 @@ def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostIte
 def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
     item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
     getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
-    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_TOLD_MAX:  # more holders change nothing
+    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_SENT_MAX:  # more holders change nothing
         voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
-        item.image.node_ids[HOLDERS_TOLD_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_TOLD_MAX:]))
+        item.image.node_ids[HOLDERS_SENT_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_SENT_MAX:]))
         item.image.meta.version = item.image.meta.updated_unix_ms = 0
     return item
 
@@ -371,12 +375,12 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
     return HostItem(key=f"tenant/{tenant.meta.id}", tenant=known)
 
 
-def _as_endpoints_see(node: objects.Node) -> tuple[object, ...]:
+def _node_endpoint_inputs(node: objects.Node) -> tuple[object, ...]:
     """Returns the node fields that its endpoints depend on: its state, and what determines weights and zones."""
     return (node.state, node.role, node.meta.name, dict(node.meta.labels), node.description.architecture)
 
 
-def _as_traffic_goes(service: objects.Service) -> tuple[object, ...]:
+def _service_endpoint_inputs(service: objects.Service) -> tuple[object, ...]:
     """Returns the service fields that its endpoints depend on: their weighting, and which version gets traffic."""
     return (service.spec.balance, service.traffic, service.HasField("traffic"))
 

@@ -26,7 +26,7 @@ UNHELD_HOSTS_MAX = 32
 HOLD_S_PER_HOST = 0.001
 HOLD_S_MAX = 2.0
 PROMPT_S_MAX = 0.05  # in which the replacement of a task that has failed is usually placed
-CROWD_S = 0.5
+RECENT_WINDOW_S = 0.5
 CHANGES_PENDING_MAX = 256  # of one session, before they are merged
 ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
 COMPLETE_BYTES_MAX = 64 << 20  # of complete states in flight
@@ -49,12 +49,12 @@ class Outbox:
     def notify(self) -> None:
         self.wake.set()
 
-    def has_news(self) -> bool:
+    def is_due(self) -> bool:
         """Returns whether an instruction is due."""
         return self.wake.is_set() or self.digests is not None
 
 
-class _Crowd:
+class _RecentHosts:
     """Counts the hosts with recent endpoint changes: many changes for a few hosts each cost as much as one for all."""
 
     def __init__(self) -> None:
@@ -63,8 +63,8 @@ class _Crowd:
 
     def count(self, deliveries: list[Delivery], now_s: float) -> int:
         if now_s >= self._until_s:
-            self._count_before = len(self._hosts) if now_s < self._until_s + CROWD_S else 0
-            self._hosts, self._until_s = set(), now_s + CROWD_S
+            self._count_before = len(self._hosts) if now_s < self._until_s + RECENT_WINDOW_S else 0
+            self._hosts, self._until_s = set(), now_s + RECENT_WINDOW_S
         self._hosts.update(*(each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE))
         return max(len(self._hosts), self._count_before)
 
@@ -109,11 +109,11 @@ class Outboxes:
         self._store = store
         self._changes = store.watch()
         self._plan = Distribution(store)
-        self._torn = False  # a batch was only partly applied
+        self._partly_applied = False  # a batch was only partly applied
         self._outboxes: dict[str, Outbox] = {}
         self._reported: dict[str, int] = {}  # by node id, of those in session
         self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
-        self._crowd = _Crowd()
+        self._crowd = _RecentHosts()
         self._waiting: dict[str, dict[str, None]] = {}  # topic -> hosts to notify when it progresses
         self.complete_states = CompleteStates()
 
@@ -139,7 +139,7 @@ class Outboxes:
         """Records that the host's balancers have applied this revision."""
         self._reported[node_id] = revision
         self._plan.confirmations.confirm(node_id, revision)
-        self._tell_waiting()
+        self._wake_waiting()
 
     def reported(self, node_id: str) -> int:
         """Returns the revision that a host in session has last confirmed."""
@@ -194,20 +194,20 @@ class Outboxes:
 
     async def distribute(self) -> None:
         """Queues the next changes, releasing delayed ones while it waits. After a failure, resends complete states."""
-        if self._torn:
+        if self._partly_applied:
             self._start_over()
             return
         batch = None
         while batch is None:
             with trio.move_on_at(self._release_due()):
                 batch = await self._changes.gathered(CHANGES_AT_ONCE_MAX)
-        self._torn = True
+        self._partly_applied = True
         deliveries, now_s = self._plan.advance(batch), trio.current_time()
         crowd = self._crowd.count(deliveries, now_s)
         for delivery in deliveries:
             self._queue(delivery, crowd, now_s)
-        self._tell_waiting()
-        self._torn = False
+        self._wake_waiting()
+        self._partly_applied = False
 
     def _start_over(self) -> None:
         self._changes.take()
@@ -216,7 +216,7 @@ class Outboxes:
             self._plan.confirmations.confirm(node_id, self._reported.get(node_id, 0))
             outbox.digests, outbox.pending = outbox.digests or {}, []
             outbox.notify()
-        self._torn = False
+        self._partly_applied = False
 
     def _queue(self, delivery: Delivery, crowd: int, now_s: float) -> None:
         node_ids = self._outboxes if delivery.node_ids is None else delivery.node_ids
@@ -248,7 +248,7 @@ class Outboxes:
                 outbox.notify()
         return self._held[0][0] if self._held else math.inf
 
-    def _tell_waiting(self) -> None:
+    def _wake_waiting(self) -> None:
         """Wakes the hosts that wait for a topic that has progressed. The others learn at their next heartbeat."""
         advanced = self._plan.confirmations.advanced
         for matter in list(self._waiting) if ANY in advanced else sorted(advanced):

@@ -22,7 +22,7 @@ from proto.host_pb2 import HostItem, HostState
 from proto.process.fault_boundary import FaultBoundary
 from raft.store import ChangeBatch, Store
 
-UNHURRIED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for them
+DEFERRED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for them
 _ENDED_ON_HOST = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
 _NODE = ""  # as the reason of a subscription; the others are ids of tasks
 
@@ -32,7 +32,7 @@ class Pace(enum.Enum):
 
     AT_ONCE = "never held"
     PROMPT = "hardly held, unless the host was sent something a moment ago"
-    UNHURRIED = "held, for what may follow"
+    DEFERRED = "held, for what may follow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class Delivery:
 
 
 @dataclass
-class _Gathered:
+class _EndpointChanges:
     """Collects the endpoint changes of one service, or of all services on one channel."""
 
     entries: Entries = field(default_factory=dict)
@@ -153,7 +153,7 @@ class Distribution:
                 self._tasks[node_id] = {}
                 self.confirmations.confirm(node_id, self.revision - 1)
             if not host_is_up(node):
-                self.confirmations.set_down(node_id)
+                self.confirmations.mark_down(node_id)
             elif self.confirmations.set_up(node_id):
                 self._deliveries.append(Delivery([node_id], {}, Pace.AT_ONCE, confirm=True))
 
@@ -165,17 +165,17 @@ class Distribution:
         for part in sorted(set(parts.values())):
             entries |= self._parts.stamp(part)
         kinds = set(map(kind_of, items))
-        pressing = not kinds <= UNHURRIED_KINDS
+        pressing = not kinds <= DEFERRED_KINDS
         clusters = self._store.table(objects.Cluster)
         confirm = pressing or ("node" in kinds and any(len(each.encryption.receiving) > 1 for each in clusters))
-        self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.UNHURRIED, confirm))
+        self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.DEFERRED, confirm))
         if confirm:
             self.confirmations.expect([COMMON], self._tasks)
         self._deliveries.append(Delivery(_ids(items, "node"), {}, Pace.AT_ONCE))
 
     def _send_endpoints(self, items: Mapping[str, HostItem | None], before: Mapping[str, HostItem]) -> set[str]:
         """Sends endpoint changes to the hosts that already know their services. Returns those services."""
-        by_service: dict[str, _Gathered] = defaultdict(_Gathered)
+        by_service: dict[str, _EndpointChanges] = defaultdict(_EndpointChanges)
         owners = set()
         for key, item in items.items():
             was = before.get(key)
@@ -193,7 +193,7 @@ class Distribution:
                 task = self._store.get(objects.Task, endpoint.task_id)
                 if task is None or task.status.state not in _ENDED_ON_HOST:
                     gathered.awaited.add(endpoint.service_id)
-        by_channel: dict[Channel, _Gathered] = defaultdict(_Gathered)
+        by_channel: dict[Channel, _EndpointChanges] = defaultdict(_EndpointChanges)
         for service_id, of_service in by_service.items():
             of_service.entries |= self._parts.stamp(endpoints_part(service_id))
             for channel in sorted(self._scopes.channels_of(service_id)):
@@ -203,7 +203,7 @@ class Distribution:
                 gathered.awaited |= of_service.awaited
         for channel, gathered in by_channel.items():
             if hosts := tuple(self._scopes.hosts_on(channel)):
-                pace = Pace.PROMPT if gathered.prompt else Pace.UNHURRIED
+                pace = Pace.PROMPT if gathered.prompt else Pace.DEFERRED
                 self._deliveries.append(Delivery(hosts, gathered.entries, pace, bool(gathered.awaited)))
                 if gathered.awaited:
                     self.confirmations.expect(gathered.awaited, hosts)
@@ -282,7 +282,7 @@ class Distribution:
                 entries |= {key: removal(key) for key in keys}
                 entries |= digest_entry(part, 0)
         if entries:
-            self._deliveries.append(Delivery(node_ids, entries, Pace.UNHURRIED, confirm=not gain))
+            self._deliveries.append(Delivery(node_ids, entries, Pace.DEFERRED, confirm=not gain))
             if not gain:
                 self.confirmations.expect(service_ids, node_ids)
 

@@ -43,26 +43,26 @@ class Scopes:
         before = self.channels_of(service_id)
         added, removed = channels - before, before - channels
         self.set_offer(service_id, channels)
-        gained = {each for each in _members(self._hosts, added) if not _meet(before, self._subscribed[each])}
-        lost = {each for each in _members(self._hosts, removed) if not _meet(channels, self._subscribed[each])}
+        gained = {each for each in _members(self._hosts, added) if not _intersects(before, self._subscribed[each])}
+        lost = {each for each in _members(self._hosts, removed) if not _intersects(channels, self._subscribed[each])}
         return gained, lost
 
     def subscribe(self, node_id: str, reason: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
         """Sets a host's channels for one reason, such as a task. Returns the services it gains and those it loses."""
         before = self._reasons.pop((node_id, reason), frozenset())
         if channels:
-            self._reasons[node_id, reason] = _shared(channels)
+            self._reasons[node_id, reason] = _interned(channels)
         if before == channels:
             return set(), set()
         counts = self._subscribed.setdefault(node_id, Counter())
         added = [each for each in channels if each not in counts]
-        gained = {each for each in _members(self._services, added) if not _meet(self._offered[each], counts)}
+        gained = {each for each in _members(self._services, added) if not _intersects(self._offered[each], counts)}
         counts.update(channels)
         counts.subtract(before)
         removed = [each for each in before if not counts[each]]
         for each in removed:
             del counts[each]
-        lost = {each for each in _members(self._services, removed) if not _meet(self._offered[each], counts)}
+        lost = {each for each in _members(self._services, removed) if not _intersects(self._offered[each], counts)}
         _move(self._hosts, node_id, added, removed)
         if not counts:
             del self._subscribed[node_id]
@@ -70,12 +70,12 @@ class Scopes:
 
 
 @lru_cache(maxsize=4096)
-def _shared(channels: frozenset[Channel]) -> frozenset[Channel]:
+def _interned(channels: frozenset[Channel]) -> frozenset[Channel]:
     """Interns a set of channels, since the tasks of a service have equal sets."""
     return channels
 
 
-def _meet(offered: Iterable[Channel], subscribed: Mapping[Channel, int]) -> bool:
+def _intersects(offered: Iterable[Channel], subscribed: Mapping[Channel, int]) -> bool:
     return any(each in subscribed for each in offered)
 
 

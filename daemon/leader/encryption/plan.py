@@ -40,33 +40,33 @@ class Mode:
         return tuple(epoch for epoch in self.receiving if epoch != self.sending)
 
 
-def way_of(state: objects.EncryptionState) -> Mode:
+def mode_of(state: objects.EncryptionState) -> Mode:
     return Mode(state.sending, tuple(state.receiving) or (CLEAR,), state.epoch_last)
 
 
 def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
     """Takes the next step if one is safe now. Every host that is up has applied `acknowledged_revision`."""
     for cluster in draft.store.table(objects.Cluster):
-        way, goal = way_of(cluster.encryption), goal_of(cluster, draft.now_unix_ms)
+        way, goal = mode_of(cluster.encryption), target_epoch(cluster, draft.now_unix_ms)
         if goal == way.sending and not way.others:
             continue
         nodes = nodes_up(draft.store)
-        follows = acknowledged_revision >= revision_to_follow(cluster, nodes)
+        follows = acknowledged_revision >= required_revision(cluster, nodes)
         rested = draft.now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
         after = step(way, goal, follows=follows, rested=rested, ready=not not_ready(nodes, goal, way.sending))
         if after is not None:
-            draft.update(_at(cluster, after, draft.now_unix_ms))
+            draft.update(_with_mode(cluster, after, draft.now_unix_ms))
 
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:
     """Returns whether hosts send and receive with the target epoch only."""
-    ways = ((way_of(each.encryption), goal_of(each, now_unix_ms)) for each in store.table(objects.Cluster))
+    ways = ((mode_of(each.encryption), target_epoch(each, now_unix_ms)) for each in store.table(objects.Cluster))
     return all(goal == way.sending and not way.others for way, goal in ways)
 
 
-def goal_of(cluster: objects.Cluster, now_unix_ms: int) -> int:
+def target_epoch(cluster: objects.Cluster, now_unix_ms: int) -> int:
     """Returns the epoch that hosts should send with: an unused number if new keys are due."""
-    way, state = way_of(cluster.encryption), cluster.encryption
+    way, state = mode_of(cluster.encryption), cluster.encryption
     if cluster.network.encryption != objects.ENCRYPTION_WIREGUARD:
         return CLEAR
     coming = [epoch for epoch in way.others if epoch > way.sending]
@@ -111,7 +111,7 @@ def nodes_up(store: Store) -> list[objects.Node]:
     return [node for node in store.table(objects.Node) if host_is_up(node)]
 
 
-def revision_to_follow(cluster: objects.Cluster, nodes: Sequence[objects.Node]) -> int:
+def required_revision(cluster: objects.Cluster, nodes: Sequence[objects.Node]) -> int:
     """Returns the revision at which a host knows the last step and every key."""
     return max([cluster.meta.version, *(node.meta.version for node in nodes)])
 
@@ -132,7 +132,7 @@ def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[ob
     ]
 
 
-def _at(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluster:
+def _with_mode(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluster:
     after = objects.Cluster()
     after.CopyFrom(cluster)
     state = after.encryption

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from daemon.leader.encryption.plan import (
     CLEAR,
     KEY_AGE_MS_DEFAULT,
-    goal_of,
+    mode_of,
     nodes_up,
     not_ready,
-    revision_to_follow,
-    way_of,
+    required_revision,
+    target_epoch,
 )
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -25,13 +25,15 @@ def encryption_reply(
     """Builds the status reply. `network_revision` is the applied revision of each connected host, by node id."""
     cluster = next(iter(store.table(objects.Cluster)))
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
-    way = way_of(cluster.encryption)
-    needed = revision_to_follow(cluster, nodes_up(store))
+    way = mode_of(cluster.encryption)
+    needed = required_revision(cluster, nodes_up(store))
     reply = control.EncryptionReply(
         wanted=cluster.network.encryption or objects.ENCRYPTION_NONE,
         state=cluster.encryption,
         key_age_ms_max=cluster.network.key_age_ms_max or KEY_AGE_MS_DEFAULT,
-        settled=goal_of(cluster, now_unix_ms) == way.sending and not way.others and acknowledged_revision >= needed,
+        settled=target_epoch(cluster, now_unix_ms) == way.sending
+        and not way.others
+        and acknowledged_revision >= needed,
         summary=_summary(store, cluster, acknowledged_revision >= needed, now_unix_ms),
         hosts=[
             control.EncryptionHost(
@@ -51,7 +53,7 @@ def encryption_reply(
 
 
 def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms: int) -> str:
-    way, goal = way_of(cluster.encryption), goal_of(cluster, now_unix_ms)
+    way, goal = mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)
     now = f"hosts send {_by(way.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]

@@ -8,7 +8,7 @@ from typing import Any
 
 from daemon.leader.planner_names import DISTRIBUTION, ORCHESTRATOR
 from daemon.state.draft import Draft
-from daemon.state.history import kind_word_of, name_of
+from daemon.state.history import kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.faults_pb2 import PlannerFault, ReportedFault
@@ -62,7 +62,7 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
             meta=meta,
             app=app_of(subject),
             subject_id=subject_id,
-            subject_kind=kind_word_of(subject),
+            subject_kind=kind_name_of(subject),
             subject=name_of(subject),
             planner=planner,
             error=error,

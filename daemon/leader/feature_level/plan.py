@@ -12,7 +12,7 @@ from raft.features import level
 from raft.store import Store
 
 
-def known_level(description: objects.NodeDescription) -> int:
+def supported_level(description: objects.NodeDescription) -> int:
     """Returns the highest level that a host reports its build to support."""
     return level(description.feature_level)
 
@@ -45,7 +45,7 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
     heard = [node for node in nodes.values() if host_is_up(node)]
     if any(node.life.upgrading for node in heard):
         return present  # it may still go back to the build before
-    return max(present, min([known, *(known_level(node.description) for node in heard)]))
+    return max(present, min([known, *(supported_level(node.description) for node in heard)]))
 
 
 def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:

@@ -16,7 +16,7 @@ from daemon.leader.liveness.plan import (
     Hold,
     Limits,
     LivenessSignals,
-    falling_silent,
+    hosts_to_probe,
     idle_wait_s,
     is_at_rest,
     is_blind,
@@ -36,7 +36,7 @@ from proto.rules.paths import AddressOf, as_given
 
 logger = logging.getLogger(__name__)
 
-IN_TURN_HOSTS = 16  # per round
+SWEEP_HOSTS = 16  # per round
 PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
@@ -51,7 +51,7 @@ class LivenessController:
         clock: Callable[[], float],
         nursery: trio.Nursery,
         last_heard_s: Mapping[str, float],
-        kept_out: Mapping[str, str],
+        refused: Mapping[str, str],
         first: bool,
         sockets: Sockets,
         heartbeats_s: Mapping[str, float],
@@ -60,14 +60,14 @@ class LivenessController:
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
         self._prober = prober = HostProber(clock, limits.down_s, sockets, address_of)
         self._signals = LivenessSignals(
-            last_heard_s, clock(), prober.answered_s, kept_out, first, prober.unanswered_s, heartbeats_s
+            last_heard_s, clock(), prober.answered_s, refused, first, prober.unanswered_s, heartbeats_s
         )
         self.unheard = self.expected = 0  # hosts, at the last round
         self._hold: Hold | None = None
         self._changed = writer.store.table(Node).follow()
         self._watched = set(writer.store.table(Node).by_id())  # until each is ready and in session, or at rest
         self._resting: dict[str, float | None] = {}  # hosts that are down -> when they were last heard
-        self._in_turn: list[str] = []
+        self._sweep_queue: list[str] = []
 
     def hold_left_s(self) -> float:
         """Returns the most seconds for which tasks of silent hosts will still not be replaced, or 0 without a hold."""
@@ -78,9 +78,9 @@ class LivenessController:
         store, signals, clock = self._writer.store, self._signals, self._clock
         limits = self._limits.in_cluster_of(len(store.table(Node)))
         suspects = self._suspects(limits)
-        self._follow_hold(suspects, limits)
+        self._update_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
-        silent = [] if blind else falling_silent(store, signals, limits, clock(), suspects)
+        silent = [] if blind else hosts_to_probe(store, signals, limits, clock(), suspects)
         self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
         node_ids, full = [node.meta.id for node in suspects], False
 
@@ -108,7 +108,7 @@ class LivenessController:
         if self._changed.lost:
             self._changed = nodes.follow()
             watched.update(nodes.by_id())
-        watched.update(self._changed.take(), signals.kept_out)
+        watched.update(self._changed.take(), signals.refused)
         watched.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
         overdue_s, half = now_s - limits.down_s / 2, SILENCE_HEARTBEATS_MAX / 2
         watched.update(
@@ -116,9 +116,9 @@ class LivenessController:
             for node_id, at_s in heard_s.items()
             if at_s < overdue_s and at_s < now_s - half * slower.get(node_id, 0) and node_id not in resting
         )
-        self._in_turn = self._in_turn or list(nodes.by_id())
-        watched.update(self._in_turn[-IN_TURN_HOSTS:])
-        del self._in_turn[-IN_TURN_HOSTS:]
+        self._sweep_queue = self._sweep_queue or list(nodes.by_id())
+        watched.update(self._sweep_queue[-SWEEP_HOSTS:])
+        del self._sweep_queue[-SWEEP_HOSTS:]
         for node_id in sorted(watched):
             resting.pop(node_id, None)
             if node_id not in nodes:
@@ -135,7 +135,7 @@ class LivenessController:
                 continue
             self._watched.remove(node_id)
 
-    def _follow_hold(self, suspects: list[Node], limits: Limits) -> None:
+    def _update_hold(self, suspects: list[Node], limits: Limits) -> None:
         now_s, held = self._clock(), bool(self.hold_left_s())
         self.unheard, self.expected = unheard_and_expected(self._writer.store, suspects, self._signals, limits, now_s)
         self._hold = next_hold(self._hold, self.unheard, self.expected, limits, now_s)

@@ -32,7 +32,7 @@ from itertools import filterfalse
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
-from daemon.state.task_steps import lose_with_host, waits_for
+from daemon.state.task_steps import lose_with_host, waits_for_host
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
@@ -85,7 +85,7 @@ class LivenessSignals:
     """Holds the signs of life of the hosts, by node id.
 
     `last_heard_s`: the last report; `answered_s`, `unanswered_s`: the last successful and failed probe; `started_s`:
-    the start of this term; `kept_out`: why the host's session is refused; `first`: no earlier leader is known, so
+    the start of this term; `refused`: why the host's session is refused; `first`: no earlier leader is known, so
     the whole cluster had stopped; `heartbeats_s`: the interval that each connected host reports, 0 for the
     configured one.
     """
@@ -93,7 +93,7 @@ class LivenessSignals:
     last_heard_s: Mapping[str, float]
     started_s: float
     answered_s: Mapping[str, float] = field(default_factory=dict)
-    kept_out: Mapping[str, str] = field(default_factory=dict)
+    refused: Mapping[str, str] = field(default_factory=dict)
     first: bool = False
     unanswered_s: Mapping[str, float] = field(default_factory=dict)
     heartbeats_s: Mapping[str, float] = field(default_factory=dict)
@@ -150,14 +150,14 @@ def plan_liveness(
         held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             why = "not back since the whole cluster stopped; its tasks wait for it"
-        elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.kept_out:
+        elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.refused:
             until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
             held, why = bool(until_unix_ms), _HELD if until_unix_ms else why
         if node.held and not held and why == node.state_message:
             why = "not heard of"
         same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
         answers = signals.answers(node, now_s, limits)
-        if same and (why == node.state_message or node.meta.id not in signals.kept_out):
+        if same and (why == node.state_message or node.meta.id not in signals.refused):
             if state == objects.NODE_STATE_DOWN and not answers and signals.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(draft, node)
             continue
@@ -167,14 +167,14 @@ def plan_liveness(
             after.state, after.state_since_unix_ms = state, draft.now_unix_ms
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
-            _leave_tasks(draft, after, answers)
+            _mark_tasks_lost(draft, after, answers)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed, missed = False, True
     if missed:
-        _spread_again(draft)
+        _request_rebalance(draft)
 
 
-def falling_silent(
+def hosts_to_probe(
     store: Store, signals: LivenessSignals, limits: Limits, now_s: float, nodes: Iterable[objects.Node] | None = None
 ) -> list[objects.Node]:
     """Returns the hosts to probe: those that are overdue, and are not down or still have endpoints. `nodes` limits
@@ -256,8 +256,8 @@ def _evaluate(
             missing = node.description.missing_features
             return objects.NODE_STATE_READY, f"lacks {'; '.join(missing)}" if missing else ""
         return node.state, node.state_message
-    if node_id in signals.kept_out:
-        return objects.NODE_STATE_DOWN, signals.kept_out[node_id]
+    if node_id in signals.refused:
+        return objects.NODE_STATE_DOWN, signals.refused[node_id]
     answered = signals.answers(node, now_s, limits)
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
@@ -275,7 +275,7 @@ def _evaluate(
 
 def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits, now_unix_ms: int) -> int:
     """Returns until when tasks wait for the host after the whole cluster stopped, or 0 if they do not."""
-    if signals.in_session(node.meta.id) or node.meta.id in signals.kept_out:
+    if signals.in_session(node.meta.id) or node.meta.id in signals.refused:
         return 0
     latest_unix_ms = now_unix_ms + int(limits.return_s * 1000)
     if node.awaited_until_unix_ms:
@@ -292,7 +292,7 @@ def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int
     return until_unix_ms if now_unix_ms < until_unix_ms else 0
 
 
-def _leave_tasks(draft: Draft, node: objects.Node, answers: bool) -> None:
+def _mark_tasks_lost(draft: Draft, node: objects.Node, answers: bool) -> None:
     """Marks the tasks of a down host as lost or waiting. The orchestrator handles any that do not fit
     (task_steps.py)."""
     for task in draft.store.table(objects.Task).by("node", node.meta.id):
@@ -301,7 +301,7 @@ def _leave_tasks(draft: Draft, node: objects.Node, answers: bool) -> None:
         if ended(task):
             continue
         after = draft.edit(task)
-        if waits_for(task, node, draft.now_unix_ms):
+        if waits_for_host(task, node, draft.now_unix_ms):
             after.status.ready = False
             after.status.message = f"waits for {node.meta.name}, which is not back yet"
         else:
@@ -321,7 +321,7 @@ def _withdraw_absent_tasks(draft: Draft, node: objects.Node) -> None:
         after.absence.reachable = False
 
 
-def _spread_again(draft: Draft) -> None:
+def _request_rebalance(draft: Draft) -> None:
     for cluster in draft.store.table(objects.Cluster):
         if cluster.feature_level < WORKLOADS_LEVEL:
             continue  # nothing is moved at that level

@@ -32,8 +32,8 @@ class HostProber:
         self._sockets = sockets
         self._address_of = address_of
         self._timeout_s = min(down_s / 3, ANSWER_TIMEOUT_S_MAX)
-        self._asked_s: dict[str, float] = {}
-        self._under_way: set[str] = set()
+        self._probed_s: dict[str, float] = {}
+        self._in_flight: set[str] = set()
 
     def probe_hosts(
         self,
@@ -46,16 +46,16 @@ class HostProber:
         now_s = self._clock()
 
         def waited_s(node: objects.Node) -> float:
-            return now_s - self._asked_s.get(node.meta.id, float("-inf"))
+            return now_s - self._probed_s.get(node.meta.id, float("-inf"))
 
         due = [
             node
             for node in nodes
-            if node.meta.id not in self._under_way and waited_s(node) >= self._timeout_s + longer_s(node)
+            if node.meta.id not in self._in_flight and waited_s(node) >= self._timeout_s + longer_s(node)
         ]
-        for node in sorted(due, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._under_way)]:
-            self._asked_s[node.meta.id] = now_s
-            self._under_way.add(node.meta.id)
+        for node in sorted(due, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._in_flight)]:
+            self._probed_s[node.meta.id] = now_s
+            self._in_flight.add(node.meta.id)
             nursery.start_soon(self._ask, node.meta.id, node.address, node.api_port)
 
     async def _ask(self, node_id: str, address: str, port: int) -> None:
@@ -64,4 +64,4 @@ class HostProber:
             outcome = self.answered_s if answered else self.unanswered_s
             outcome[node_id] = self._clock()
         finally:
-            self._under_way.discard(node_id)
+            self._in_flight.discard(node_id)

@@ -34,7 +34,7 @@ MISSED = "the full pass found work that no change had led to"
 MISSED_SHOWN_MAX = 5
 
 
-class Commits(Protocol):
+class Committer(Protocol):
     """Describes `Writer` (daemon/leader/writer.py), which plans on the newest state, commits, and retries conflicts."""
 
     @property
@@ -47,7 +47,7 @@ class Orchestrator:
     """Drives the planners for one leader term. It is created after the term's read barrier."""
 
     def __init__(
-        self, writer: Commits, now_unix_ms: Callable[[], int], boundary: RoundFaultBoundary = NO_BOUNDARY
+        self, writer: Committer, now_unix_ms: Callable[[], int], boundary: RoundFaultBoundary = NO_BOUNDARY
     ) -> None:
         self._finished_revision = 0  # of the store when the last round ended
         self.boundary = boundary
@@ -122,10 +122,12 @@ def _matters(change: Change) -> bool:
     if change.table != "tasks" or change.before is None or change.after is None:
         return True
     before, after = cast(objects.Task, change.before), cast(objects.Task, change.after)
-    return _gist(before) != _gist(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms  # by a clock jump
+    return (
+        _planning_fields(before) != _planning_fields(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms
+    )  # by a clock jump
 
 
-def _gist(task: objects.Task) -> tuple[object, ...]:
+def _planning_fields(task: objects.Task) -> tuple[object, ...]:
     running = task.status.state == objects.TASK_STATE_RUNNING
     settled = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
     status = (running, settled, task.status.ready, task.status.health)

@@ -26,8 +26,8 @@ from daemon.leader.orchestration.services.removal import (
 )
 from daemon.leader.orchestration.services.replicas import plan_service
 from daemon.leader.orchestration.services.secrets import files_of, remove_unused_files
-from daemon.leader.orchestration.services.steady_state import PendingWork, by_slots, pending_work_of
-from daemon.state.companions import shares
+from daemon.leader.orchestration.services.steady_state import PendingWork, can_plan_by_slots, pending_work_of
+from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
@@ -81,12 +81,12 @@ def plan(
     return PassResult(wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
 
 
-def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:
+def _planning_order(store: Store, service_id: str) -> tuple[bool, int, str]:
     """Returns the sort key for planning: a service that shares another's namespaces comes after it."""
     service = store.get(objects.Service, service_id)
     if service is None:
         return False, 0, service_id
-    return shares(service.spec), service.meta.created_unix_ms, service_id
+    return is_companion(service.spec), service.meta.created_unix_ms, service_id
 
 
 def _absent_of(task: objects.Task) -> tuple[str, ...]:
@@ -95,7 +95,7 @@ def _absent_of(task: objects.Task) -> tuple[str, ...]:
 
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, PendingWork]:
     planned = {}
-    for service_id in sorted(scope.services, key=lambda each: _turn(draft.store, each)):
+    for service_id in sorted(scope.services, key=lambda each: _planning_order(draft.store, each)):
         if draft.full:
             break
         pending_work = draft.isolate(
@@ -110,7 +110,7 @@ def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope
 def _plan_one_service(
     draft: Draft, nodes: Mapping[str, objects.Node], service_id: str, slots: set[int] | None
 ) -> PendingWork:
-    if slots is not None and not by_slots(draft, draft.get(objects.Service, service_id), slots):
+    if slots is not None and not can_plan_by_slots(draft, draft.get(objects.Service, service_id), slots):
         slots = None
     absent = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
     plan_absences(draft, draft.tasks_of(service_id, absent if slots is None else absent & slots), nodes)

@@ -9,7 +9,7 @@ from daemon.leader.orchestration.scope import Scope
 from daemon.leader.orchestration.services.steady_state import has_separate_slots
 from daemon.leader.orchestration.work_queue import SLOT_WEIGHT, WorkQueue, weight_of
 from daemon.state.draft import preview
-from daemon.state.services import follows_hosts
+from daemon.state.services import is_global
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -80,6 +80,6 @@ class Sweep:
     def _slots(self, service: objects.Service) -> set[int]:
         """Returns all slots that have a task or may need one."""
         slots = {task.slot for task in self._store.table(objects.Task).by("service", service.meta.id)}
-        if follows_hosts(service.spec):
+        if is_global(service.spec):
             return slots.union(node.network.ordinal for node in self._store.table(objects.Node))
         return slots.union(range(1, service.spec.replicas + 1))

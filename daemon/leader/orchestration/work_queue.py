@@ -19,7 +19,7 @@ from daemon.leader.orchestration.scope import AppName, Scope
 from daemon.leader.orchestration.services.secrets import files_of, versions_of
 from daemon.leader.orchestration.services.steady_state import PendingWork, has_separate_slots
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts
+from daemon.state.services import is_global
 from proto.objects_pb2 import App, Image, Network, Node, Service, Task, TaskFile, Tenant, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from raft.derived import Changed
@@ -33,7 +33,7 @@ SERVICE_WEIGHT = 5  # besides its tasks
 SLOT_WEIGHT = 3
 ROUND_MS_MAX = 2_000
 
-_AT_REST = PendingWork(frozenset())
+_STEADY = PendingWork(frozenset())
 
 
 class WorkQueue:
@@ -53,8 +53,8 @@ class WorkQueue:
         self._open: Scope | None = None  # of a plan that is not known to be committed
         self._waiting = Scope()
         self._pending_work: dict[str, PendingWork] = {}  # of services with unsettled slots or a timer
-        self._restless: dict[AppName, set[str]] = {}
-        self._apps: dict[str, AppName] = {}  # of those in `_restless`
+        self._unsteady_by_app: dict[AppName, set[str]] = {}
+        self._apps: dict[str, AppName] = {}  # of those in `_unsteady_by_app`
         self._timers: list[tuple[int, str]] = []  # a heap; valid only if `_pending_work` has the same time
         self._last_wake_at_unix_ms: int | None = None
 
@@ -71,7 +71,7 @@ class WorkQueue:
         return min((each for each in wakes if each is not None), default=None)
 
     def pending_work_of(self, service_id: str) -> PendingWork:
-        return self._pending_work.get(service_id, _AT_REST)
+        return self._pending_work.get(service_id, _STEADY)
 
     def due(self, now_unix_ms: int) -> Scope:
         """Returns everything that coming passes are known to cover. Do not modify the result."""
@@ -117,7 +117,7 @@ class WorkQueue:
         assert scope is not None
         for service_id, pending_work in planned.planned.items():
             del scope.services[service_id]
-            self._note(service_id, pending_work)
+            self._record_pending_work(service_id, pending_work)
         if planned.more:
             self._put_back(scope)
         elif scope.last:
@@ -133,9 +133,9 @@ class WorkQueue:
         self._due.add(scope)
         self._round.extendleft(reversed(scope.services))
 
-    def _note(self, service_id: str, pending_work: PendingWork) -> None:
-        before = self._pending_work.pop(service_id, _AT_REST)
-        if pending_work != _AT_REST:
+    def _record_pending_work(self, service_id: str, pending_work: PendingWork) -> None:
+        before = self._pending_work.pop(service_id, _STEADY)
+        if pending_work != _STEADY:
             self._pending_work[service_id] = pending_work
         if pending_work.wake_at_unix_ms is not None and pending_work.wake_at_unix_ms != before.wake_at_unix_ms:
             heapq.heappush(self._timers, (pending_work.wake_at_unix_ms, service_id))
@@ -143,12 +143,12 @@ class WorkQueue:
                 wakes = ((each.wake_at_unix_ms, key) for key, each in self._pending_work.items())
                 self._timers = sorted((at, key) for at, key in wakes if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
-            self._restless[app].remove(service_id)
-            if not self._restless[app]:
-                del self._restless[app]
-        if pending_work.restless and (service := self.store.get(Service, service_id)) is not None:
+            self._unsteady_by_app[app].remove(service_id)
+            if not self._unsteady_by_app[app]:
+                del self._unsteady_by_app[app]
+        if pending_work.unsteady and (service := self.store.get(Service, service_id)) is not None:
             app = self._apps[service_id] = (service.meta.tenant, service.app)
-            self._restless.setdefault(app, set()).add(service_id)
+            self._unsteady_by_app.setdefault(app, set()).add(service_id)
 
     # ---- from changes to what they touch ------------------------------------------------------
 
@@ -165,8 +165,10 @@ class WorkQueue:
         apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
         self._touch_by_parts()
         shared = [self._touch_by_nodes(), self._touch_by_tenants(), bool(self._followed[Image][1].take())]
-        for app in self._restless if any(shared) else apps:  # services depend on, and share with, those of their app
-            self._wake(self._restless.get(app, ()))
+        for app in (
+            self._unsteady_by_app if any(shared) else apps
+        ):  # services depend on, and share with, those of their app
+            self._wake(self._unsteady_by_app.get(app, ()))
 
     def _follows(self, kind: type[Message]) -> bool:
         known = self._followed.get(kind)
@@ -243,7 +245,7 @@ def weight_of(store: Store, service_id: str, slots: set[int] | None) -> int:
 
 
 def _follows_hosts(service: Service) -> bool:
-    return follows_hosts(service.spec)
+    return is_global(service.spec)
 
 
 def _absent_from(task: Task) -> tuple[str, ...]:

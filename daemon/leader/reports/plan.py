@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 KEYS_MAX, KEY_BYTES = 2, 32
 PROBLEM_CHARACTERS_MAX = 500
-Told = tuple[str, VolumeReport | VolumeFind]  # with the id of the reporting node
+NodeVolumeReport = tuple[str, VolumeReport | VolumeFind]  # with the id of the reporting node
 
 
 def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> bool:
@@ -37,7 +37,7 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     held: dict[str, Iterable[str]] = {}  # digests of images, by node id
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
-    told: dict[str, list[Told]] = {}  # by volume
+    told: dict[str, list[NodeVolumeReport]] = {}  # by volume
     for node_id, report in reports:
         if report.tasks:
             tasks.add(node_id, report.tasks)
@@ -83,7 +83,7 @@ def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[V
             yield find
 
 
-def _note_volumes(draft: Draft, reports: dict[str, list[Told]], changed: dict[str, objects.Volume]) -> bool:
+def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], changed: dict[str, objects.Volume]) -> bool:
     """Applies volume reports, and returns False if not all fit. `changed` holds volumes that were already edited."""
     for volume_id, told in reports.items():
         if (stored := draft.store.get(objects.Volume, volume_id)) is None:

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from daemon.leader.feature_level.plan import known_level
+from daemon.leader.feature_level.plan import supported_level
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -80,7 +80,7 @@ class _Plan:
         candidates = [
             node
             for node in known.values()
-            if node.role == objects.NODE_ROLE_VOTER and known_level(node.description) >= level
+            if node.role == objects.NODE_ROLE_VOTER and supported_level(node.description) >= level
         ]
         self._newcomers = [n for n in candidates if n.meta.id not in current and _is_up(n)]
         self._gone = [node_id for node_id in current if _is_gone(known[node_id], gone_before)]
@@ -165,20 +165,23 @@ def _zone(node: objects.Node) -> str:
     return node.meta.labels.get(ZONE_LABEL, "") or f"host {node.meta.id}"
 
 
-def concerned(store: Store, voters: Iterable[str]) -> list[objects.Node]:
+def voter_nodes(store: Store, voters: Iterable[str]) -> list[objects.Node]:
     """Returns the nodes that vote, may vote, or are recorded as voters."""
     table = store.table(objects.Node)
-    return [*table.where(_has_a_part), *(node for node in map(table.get, voters) if node and not _has_a_part(node))]
+    return [
+        *table.where(_is_voter_node),
+        *(node for node in map(table.get, voters) if node and not _is_voter_node(node)),
+    ]
 
 
-def _has_a_part(node: objects.Node) -> bool:
+def _is_voter_node(node: objects.Node) -> bool:
     return node.voter or node.role == objects.NODE_ROLE_VOTER
 
 
 def record_voters(draft: Draft, voters: Iterable[str]) -> None:
     """Sets `voter` on every node on which it differs from the membership."""
     chosen = set(voters)
-    for node in concerned(draft.store, sorted(chosen)):
+    for node in voter_nodes(draft.store, sorted(chosen)):
         if node.voter != (node.meta.id in chosen):
             changed = draft.edit(node)
             changed.voter = node.meta.id in chosen

@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection, Iterator
 
 from daemon.agent.reports import Reports
 from daemon.agent.usage.samples import UsageSample
-from daemon.monitoring.alerts.host_problems import Seen, symptoms_of
+from daemon.monitoring.alerts.host_problems import RuleInputs, symptoms_of
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.findings.host import HostFacts
 from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
-from daemon.monitoring.doctor.host_check import standing_facts
+from daemon.monitoring.doctor.host_check import alert_facts
 from daemon.monitoring.doctor.host_context import HostContext
 from daemon.network.ingress.traffic import failing_text
 from net.proxy.model import full_name
@@ -33,22 +33,22 @@ class AlertAgent:
         self._subject, self._reports, self._logs = subject, reports, logs
         self._failing_routes = failing_routes
         self._boundary = RoundFaultBoundary("alert rules")
-        self._said: list[Symptom] | None = None
+        self._last_symptoms: list[Symptom] | None = None
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
 
-    def sampled(self, sample: UsageSample) -> None:
+    def on_sample(self, sample: UsageSample) -> None:
         """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
         others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms()]
         if sample.host_rates is not None:
-            seen = Seen(
+            seen = RuleInputs(
                 sample,
-                HostFacts(**standing_facts(self._subject)),
+                HostFacts(**alert_facts(self._subject)),
                 self._subject.view.alert_rules,
                 others,
                 self._boundary,
             )
-            self._said = symptoms_of(seen, self._said or ())
-            self._reports.symptoms(Symptoms(symptoms=self._said))
+            self._last_symptoms = symptoms_of(seen, self._last_symptoms or ())
+            self._reports.symptoms(Symptoms(symptoms=self._last_symptoms))
             self._boundary.end_round()
             for boundary in (self._boundary, self._logs.boundary):
                 self._reports.faults(boundary.planner, boundary.faults)

@@ -18,7 +18,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
-from daemon.monitoring.alerts.log_lines import LINES_MAX, shown_line
+from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
 from daemon.monitoring.alerts.object_problems import AlertContext, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
 from daemon.monitoring.alerts.problems import Key, Problem, key_of
@@ -98,7 +98,7 @@ class AlertController:
         self._began_s = clock.monotonic_s()
         self._swept_s = -math.inf
         self._complete = False  # every subject has been examined
-        self._again: set[str] = set()  # ids of the subjects for the next round
+        self._recheck_ids: set[str] = set()  # ids of the subjects for the next round
         self._durations = Durations()
         self._authorities = (0, 0)
 
@@ -135,7 +135,7 @@ class AlertController:
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
-        self._again = set()
+        self._recheck_ids = set()
         for number, subject_id in enumerate(sorted(due), start=1):
             if number % EXAMINED_AT_ONCE_MAX == 0:
                 await trio.lowlevel.checkpoint()
@@ -147,7 +147,7 @@ class AlertController:
             if found is None:
                 unknown.add(subject_id)
             if found != [] or is_watched(subject):
-                self._again.add(subject_id)
+                self._recheck_ids.add(subject_id)
         for fault in sorted(self._store.table(PlannerFault), key=lambda each: (not each.blocking, each.meta.id)):
             if (subject := find_subject(self._store, fault.subject_id)) is not None:
                 subjects[fault.subject_id], problem = subject, problem_of_fault(fault, subject)
@@ -155,12 +155,12 @@ class AlertController:
         for alert in alerts:
             if (subject := subjects.get(alert.subject_id)) is None:
                 continue
-            if alert.subject_id in unknown or (self._is_unheard(alert.node) and _depends_on_host(alert, around)):
+            if alert.subject_id in unknown or (self._has_not_reported(alert.node) and _depends_on_host(alert, around)):
                 problems.setdefault(key_of(alert), Problem(alert.meta.name, subject, excused=True))
         return problems, frozenset(each.subject_id for each in alerts) - subjects.keys()
 
     def _due(self, complete: bool) -> set[str]:
-        store, due, batch = self._store, set(self._again), self.changes.take()
+        store, due, batch = self._store, set(self._recheck_ids), self.changes.take()
         if batch.resync or not complete:
             due.update(each.meta.id for kind in _SUBJECTS.values() for each in store.table(kind))
         for change in batch.changes:
@@ -181,7 +181,7 @@ class AlertController:
                 found.setdefault(each.subject_id or node_id, []).append((node_id, each))
         return found
 
-    def _is_unheard(self, name: str) -> bool:
+    def _has_not_reported(self, name: str) -> bool:
         """Returns whether the named host has not yet reported its symptoms to this leader."""
         node = self._store.table(objects.Node).unique("name", name)
         return node is not None and node.meta.id not in self.leading.sessions.symptoms
@@ -199,7 +199,7 @@ class AlertController:
             lines: list[str] = []
 
             async def take(chunk: LogChunk) -> None:
-                lines.extend(shown_line(each.text) for each in chunk.lines)
+                lines.extend(sanitize_log_line(each.text) for each in chunk.lines)
                 logs[task.meta.id] = lines[-LINES_MAX:]
 
             request = ReadLogRequest(task_id=task.meta.id, tail_lines=LINES_MAX)

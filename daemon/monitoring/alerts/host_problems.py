@@ -20,7 +20,7 @@ from spec.words import advice_in, bytes_text
 FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
 USAGE_MARGIN = 0.9  # of a threshold
 
-_OF_CHECKS = {
+_ALERT_BY_CHECK = {
     "disk": names.DISK_FILLING,
     "inodes": names.DISK_FILLING,
     "certificate": names.CERTIFICATE_EXPIRING,
@@ -31,7 +31,7 @@ RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
 
 
 @dataclass(frozen=True)
-class Seen:
+class RuleInputs:
     """Holds the input of the rules. `facts` covers the certificate and backups; `others` need no margin."""
 
     sample: UsageSample
@@ -41,7 +41,7 @@ class Seen:
     boundary: FaultBoundary = NO_BOUNDARY
 
 
-def symptoms_of(seen: Seen, before: Iterable[Symptom]) -> list[Symptom]:
+def symptoms_of(seen: RuleInputs, before: Iterable[Symptom]) -> list[Symptom]:
     """Returns one symptom for each rule and subject, the most important first."""
     found = _by_key(_evaluate(seen, margin=False))
     for key, near in _by_key(_evaluate(seen, margin=True)).items():
@@ -59,7 +59,7 @@ def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
     return {(each.subject_id, each.alert): each for each in ranked}
 
 
-def _evaluate(seen: Seen, margin: bool) -> Iterator[Symptom]:
+def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
     yield from seen.others
     share = FREE_MARGIN if margin else 1.0
     disks = [
@@ -67,8 +67,8 @@ def _evaluate(seen: Seen, margin: bool) -> Iterator[Symptom]:
         for disk in seen.sample.host.disks
     ]
     for finding in host_findings(replace(seen.facts, disks=disks)):
-        if finding.check in _OF_CHECKS:
-            yield _symptom(_OF_CHECKS[finding.check], "", finding)
+        if finding.check in _ALERT_BY_CHECK:
+            yield _symptom(_ALERT_BY_CHECK[finding.check], "", finding)
     for volume in seen.sample.volumes:
         used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
         judged = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
@@ -76,7 +76,9 @@ def _evaluate(seen: Seen, margin: bool) -> Iterator[Symptom]:
             yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
     for task in seen.sample.tasks:
         for rule in seen.rules_of(task.service_id):
-            if reason := seen.boundary.run(task.service_id, _beyond, task, rule, USAGE_MARGIN if margin else 1.0):
+            if reason := seen.boundary.run(
+                task.service_id, _format_excess, task, rule, USAGE_MARGIN if margin else 1.0
+            ):
                 slot = task.slot
                 yield Symptom(
                     alert=rule.name,
@@ -92,7 +94,7 @@ def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
     return Symptom(alert=name, subject_id=subject_id, severity=severity, reason=finding.message, advice=finding.advice)
 
 
-def _beyond(task: TaskSample, rule: AlertRule, share: float) -> str:
+def _format_excess(task: TaskSample, rule: AlertRule, share: float) -> str:
     """Describes the task's usage if it reaches `share` of the rule's threshold; otherwise returns ""."""
     used_bytes, limit_bytes = task.counters.memory_bytes, task.counters.memory_limit_bytes
     if rule.cpu_percent and task.rates is not None:

@@ -9,7 +9,7 @@ LINES_MAX = 10
 LINE_BYTES_MAX = 300
 
 
-def shown_line(text: bytes) -> str:
+def sanitize_log_line(text: bytes) -> str:
     """Returns the line shortened, printable and with likely secrets redacted, since it goes to chats and backups."""
     line = visible(text[: 4 * LINE_BYTES_MAX]).decode(errors="replace")
     return safe_text("".join(each if each.isprintable() else " " for each in line).rstrip(), LINE_BYTES_MAX)

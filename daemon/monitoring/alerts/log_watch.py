@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from daemon.monitoring.alerts.log_lines import LINES_MAX, shown_line
+from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
 from daemon.node.host.view import HostView
 from proto.alerts_pb2 import AlertRule, Symptom
 from proto.host_pb2 import LogLine
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 PAUSE_S = 1.0  # between reads of a log that has nothing more, or is not there yet
 FULL_READ_BYTES_MIN, FULL_READ_LINES_MIN = 64 << 10, 2_000  # after such a read there is more
 SHARE_MAX = 0.1  # of a core, for the logs of one tenant
-SHOWN_S_MIN = 20.0  # longer than from one sample to the next
+MATCH_HOLD_S_MIN = 20.0  # longer than from one sample to the next
 
 
 @dataclass
@@ -56,7 +56,7 @@ class _Matches:
             self.reached_s = max(seen_s, self.reached_s or seen_s)
 
     def holds(self, now_s: float) -> bool:
-        return self.reached_s is not None and now_s - self.reached_s <= max(self.within_s, SHOWN_S_MIN)
+        return self.reached_s is not None and now_s - self.reached_s <= max(self.within_s, MATCH_HOLD_S_MIN)
 
 
 @dataclass
@@ -72,7 +72,7 @@ class LogWatch:
         self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
         self._view, self._runtime = view, runtime
         self._services: dict[str, _Watched] = {}
-        self._free_s: dict[str, float] = {}  # by tenant: when it may use the processor again
+        self._throttled_until_s: dict[str, float] = {}  # by tenant: when it may use the processor again
         self._changed = trio.Event()
 
     def changed(self) -> None:
@@ -102,7 +102,7 @@ class LogWatch:
                     task_id=task.meta.id,
                     reason=f"{words} {rule.log_pattern[:200]}",
                     advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
-                    log_lines=map(shown_line, each.lines),
+                    log_lines=map(sanitize_log_line, each.lines),
                 )
 
     def _rules(self, service_id: str) -> list[AlertRule]:
@@ -164,11 +164,13 @@ class LogWatch:
                 unix_ms = hit.unix_ns // 1_000_000
                 matches.add(task, hit.text, now_s - (unix_ms < began_unix_ms) * (now_unix_ms - unix_ms) / 1000)
             tenant = task.meta.tenant
-            self._free_s[tenant] = max(self._free_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
+            self._throttled_until_s[tenant] = (
+                max(self._throttled_until_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
+            )
             size_bytes = sum(len(each.text) for each in lines)
             is_behind = size_bytes >= FULL_READ_BYTES_MIN or len(lines) >= FULL_READ_LINES_MIN
             lines = []
-            await trio.sleep(max(self._free_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
+            await trio.sleep(max(self._throttled_until_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
 
 
 def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:

@@ -18,7 +18,7 @@ from daemon.monitoring.doctor.findings.faults import fault_finding
 from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
 from daemon.monitoring.doctor.findings.regions import region_finding
 from daemon.monitoring.doctor.findings.route_ca import route_ca_expiry
-from daemon.monitoring.doctor.findings.services import ServiceHealth, Trouble, start_period_ms
+from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
 from daemon.node.host import conditions
 from daemon.state.backups import target_problems
 from daemon.state.cordons import OPERATORS, cordons_of
@@ -45,10 +45,10 @@ START_MS_MAX = 300_000  # from a new task to a ready one, besides its start peri
 AWAY_MS_MAX = 900_000  # of a host that was drained, or is under maintenance
 RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
 DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
-DISK_STOP_TOLD_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
+DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
 
-_UNHEALTHY = {*conditions.BARRING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
-_OF_VOLUMES = {
+_UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
+_ALERT_BY_VOLUME_PROBLEM = {
     "full": names.VOLUME_FILLING,
     **dict.fromkeys(("unusable", "awaits-restore"), names.VOLUME_FAILING),
     **{
@@ -56,7 +56,7 @@ _OF_VOLUMES = {
     },
     **dict.fromkeys(("copy-lags", "copy-fails", "copies-missing"), names.COPY_LAGGING),
 }
-_OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # reported by the host itself
+_HOST_ALERTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # reported by the host itself
 
 
 @dataclass
@@ -128,13 +128,15 @@ def problems_of(subject: Any, around: AlertContext) -> list[Problem]:
         case objects.Cluster():
             found = _of_cluster(subject, around)
         case Certificate() if subject.issuer or subject.own.problem:
-            found = _found(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms))
+            found = _problems_from_finding(
+                names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms)
+            )
         case ClusterAddress():
-            found = _found(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
+            found = _problems_from_finding(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
         case Maintenance():
             found = _of_maintenance(subject, around)
         case Region():
-            found = _found(names.REGION_SILENT, subject, region_finding(subject))
+            found = _problems_from_finding(names.REGION_SILENT, subject, region_finding(subject))
         case _:
             return []
     worst: dict[str, Problem] = {}
@@ -144,7 +146,9 @@ def problems_of(subject: Any, around: AlertContext) -> list[Problem]:
 
 
 def problem_of_fault(fault: PlannerFault, subject: Any) -> Problem:
-    return next(_found(names.PLANNER_FAILING, subject, fault_finding(fault), node=next(iter(fault.hosts), "")))
+    return next(
+        _problems_from_finding(names.PLANNER_FAILING, subject, fault_finding(fault), node=next(iter(fault.hosts), ""))
+    )
 
 
 def is_watched(subject: Any) -> bool:
@@ -156,12 +160,12 @@ def is_watched(subject: Any) -> bool:
     return isinstance(subject, objects.Cluster)
 
 
-def _found(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
+def _problems_from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
     if finding is not None:
         yield Problem(name, subject, finding.message, finding.advice, finding.level == FINDING_LEVEL_ERROR, **more)
 
 
-def _reported(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
+def _problem_from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
     critical, excused = bool(symptom.severity), excused or symptom.near
     return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
 
@@ -186,15 +190,17 @@ def _of_host(node: objects.Node, around: AlertContext) -> Iterator[Problem]:
             names.HOST_UNHEALTHY,
             node,
             "; ".join(f"{each.kind}: {each.message}" for each in broken),
-            conditions.BARRING.get(broken[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
-            critical=any(each.kind in conditions.LEAVING for each in broken),
+            conditions.BLOCKING.get(broken[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
+            critical=any(each.kind in conditions.EVICTING for each in broken),
             excused=unsure or (only_disk and told),
             causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
             node=name,
         )
     for _, symptom in around.symptoms.get(node_id, ()):
-        if symptom.alert in _OF_HOSTS:
-            yield _reported(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
+        if symptom.alert in _HOST_ALERTS:
+            yield _problem_from_symptom(
+                node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING)
+            )
 
 
 def _was_filled_by_task(node: objects.Node, around: AlertContext) -> bool:
@@ -207,7 +213,7 @@ def _was_filled_by_task(node: objects.Node, around: AlertContext) -> bool:
         and task.status.disk_stop.reason != DiskStop.REASON_QUOTA
         and wanted(task)
         and leaves_data(task)
-        and around.now_unix_ms < task.meta.updated_unix_ms + DISK_STOP_TOLD_MS_MAX
+        and around.now_unix_ms < task.meta.updated_unix_ms + DISK_STOP_SUPPRESS_MS_MAX
         for task in around.store.table(objects.Task).where(is_disk_stopped)
     )
 
@@ -228,7 +234,7 @@ def _of_cluster(cluster: objects.Cluster, around: AlertContext) -> Iterator[Prob
         )
     of_hosts, of_routes = (each - around.now_unix_ms if each else None for each in around.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
-        yield from _found(names.CERTIFICATE_EXPIRING, cluster, finding)
+        yield from _problems_from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
     for target in around.store.table(BackupTarget):
         for problem in target_problems(target, around.now_unix_ms):
             yield Problem(problem.kind, cluster, problem.message, problem.advice)
@@ -237,7 +243,7 @@ def _of_cluster(cluster: objects.Cluster, around: AlertContext) -> Iterator[Prob
 def _of_maintenance(run: Maintenance, around: AlertContext) -> Iterator[Problem]:
     failed = [host.node_id for host in run.hosts if host.state == MaintenanceHost.STATE_FAILED]
     finding = stuck_maintenance(run, around.now_unix_ms)
-    yield from _found(names.MAINTENANCE_STUCK, run, finding, causes=_host_causes(failed))
+    yield from _problems_from_finding(names.MAINTENANCE_STUCK, run, finding, causes=_host_causes(failed))
 
 
 def _of_volume(volume: objects.Volume, around: AlertContext) -> Iterator[Problem]:
@@ -245,7 +251,7 @@ def _of_volume(volume: objects.Volume, around: AlertContext) -> Iterator[Problem
         return
     home = around.name_of(volume.node_id)
     for each in volume.problems:
-        if (name := _OF_VOLUMES.get(each.kind)) is None:
+        if (name := _ALERT_BY_VOLUME_PROBLEM.get(each.kind)) is None:
             continue
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
         if each.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
@@ -253,10 +259,12 @@ def _of_volume(volume: objects.Volume, around: AlertContext) -> Iterator[Problem
         own_size = name == names.VOLUME_FILLING and volume.full
         causes = _host_causes(hosts, *(() if own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
         finding = doctor.volume_finding(volume, each)
-        yield from _found(name, volume, finding, excused=around.any_planned(hosts), causes=causes, node=home)
+        yield from _problems_from_finding(
+            name, volume, finding, excused=around.any_planned(hosts), causes=causes, node=home
+        )
     for node_id, symptom in around.symptoms.get(volume.meta.id, ()):
         if symptom.alert == names.VOLUME_FILLING and node_id == volume.node_id:
-            yield _reported(volume, symptom, home, excused=around.is_down(node_id))
+            yield _problem_from_symptom(volume, symptom, home, excused=around.is_down(node_id))
 
 
 def _of_service(service: objects.Service, around: AlertContext) -> Iterator[Problem]:
@@ -293,7 +301,7 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
 def _of_tasks(health: ServiceHealth, around: AlertContext) -> Iterator[Problem]:
     service, own = health.service, health.service.meta.id
 
-    def problem(name: str, trouble: Trouble, critical: bool = health.is_down, **more: Any) -> Problem:
+    def problem(name: str, trouble: ServiceProblem, critical: bool = health.is_down, **more: Any) -> Problem:
         node = around.name_of(trouble.task.node_id) if trouble.task is not None else ""
         return Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
 
@@ -346,7 +354,7 @@ def _outside_causes(health: ServiceHealth, around: AlertContext) -> tuple[bool, 
             causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
         elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
             causes.append((other.meta.id, names.JOB_FAILED))
-    broken = (node for node in filter(None, map(around.node, sorted(hosts))) if conditions.left_since_unix_ms(node))
+    broken = (node for node in filter(None, map(around.node, sorted(hosts))) if conditions.evicting_since_unix_ms(node))
     causes += [(node.meta.id, names.HOST_UNHEALTHY) for node in broken]
     return around.any_planned(hosts), [*_host_causes(hosts), (service.meta.id, names.PLANNER_FAILING), *causes]
 
@@ -377,7 +385,7 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], around
         task = around.store.get(objects.Task, symptom.task_id)
         if task is not None and (task.node_id, task.service_id) != (node_id, service.meta.id):
             continue
-        problem = _reported(service, symptom, around.name_of(node_id), task=task)
+        problem = _problem_from_symptom(service, symptom, around.name_of(node_id), task=task)
         if (rule := rules.get(symptom.alert)) is not None:
             yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
         elif symptom.alert == names.OOM_KILL:

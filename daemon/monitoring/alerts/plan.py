@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open, matches
-from daemon.monitoring.doctor.findings.builders import several
+from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.state.draft import Draft
 from daemon.state.history import name_of
 from proto import objects_pb2 as objects
@@ -125,7 +125,7 @@ def plan_silenced(draft: Draft) -> None:
             draft.update(alert)
 
 
-def _in_turn(look: Observation) -> list[Problem]:
+def _by_priority(look: Observation) -> list[Problem]:
     """Returns the problems that are not excused, the most important first."""
     present = (each for each in look.problems.values() if not each.excused)
     return sorted(present, key=lambda each: (look.cause_of(each) is not None, not each.critical, each.key))
@@ -134,7 +134,7 @@ def _in_turn(look: Observation) -> list[Problem]:
 def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_id: Callable[[], str]) -> None:
     counts = Counter(each.meta.tenant for each in current.values())
     of_tenants = counts.total() - counts[""]
-    for problem in _in_turn(look):
+    for problem in _by_priority(look):
         tenant, lasted_s = problem.tenant, look.lasted_s(problem.key)
         if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.timing.fire_s):
             continue
@@ -150,7 +150,7 @@ def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_i
 
 def _fire(current: Mapping[Key, Alert], look: Observation, logs: Mapping[str, Sequence[str]], now_unix_ms: int) -> None:
     """Fires the alerts that are due. One whose cause has not fired yet waits, so that both go in one message."""
-    problems, fired = _in_turn(look), 0
+    problems, fired = _by_priority(look), 0
     effects: dict[Key, set[str]] = {}
     for problem in problems:
         cause = look.cause_of(problem)
@@ -172,7 +172,7 @@ def _fire(current: Mapping[Key, Alert], look: Observation, logs: Mapping[str, Se
         problem.describe(alert)
         alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, [*alert.log_lines])
         if problem.key in effects:
-            alert.reason += f". Affected: {several(sorted(effects[problem.key]))}"
+            alert.reason += f". Affected: {format_list(sorted(effects[problem.key]))}"
 
 
 def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], look: Observation) -> bool:
@@ -193,13 +193,13 @@ def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: 
             continue  # it has been sent
         if explaining is not None and explaining.state == Alert.STATE_FIRING:
             alert.explained_by, alert.group = explaining.meta.id, explaining.group
-        elif cause is None and not (former is not None and _recovers(former, problem, look, now_unix_ms)):
+        elif cause is None and not (former is not None and _is_recovering(former, problem, look, now_unix_ms)):
             if alert.explained_by:
                 problem.describe(alert)
             alert.explained_by, alert.group = "", problem.group
 
 
-def _recovers(cause: Alert, problem: Problem, look: Observation, now_unix_ms: int) -> bool:
+def _is_recovering(cause: Alert, problem: Problem, look: Observation, now_unix_ms: int) -> bool:
     """Returns whether the cause ended so recently that its effect may still be recovering."""
     if is_open(cause):
         return look.present(key_of(cause)) is None

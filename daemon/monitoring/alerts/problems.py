@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from daemon.state.history import kind_word_of, name_of
+from daemon.state.history import kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule
@@ -16,7 +16,7 @@ from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing, timing_of
 Key = tuple[str, str]  # the subject's id, and the name of the rule
 
 REASON_CHARACTERS_MAX = 500
-_OF_TENANTS = (
+_TENANT_KINDS = (
     objects.Service,
     objects.Volume,
     Certificate,
@@ -57,7 +57,7 @@ class Problem:
 
     @property
     def tenant(self) -> str:
-        return tenant_of(self.subject) if isinstance(self.subject, _OF_TENANTS) else ""
+        return tenant_of(self.subject) if isinstance(self.subject, _TENANT_KINDS) else ""
 
     @property
     def group(self) -> str:
@@ -68,7 +68,7 @@ class Problem:
     def describe(self, alert: Alert) -> None:
         """Copies the problem's details into `alert`."""
         alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
-        alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_word_of(self.subject)
+        alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_name_of(self.subject)
         alert.subject, alert.node = name_of(self.subject), self.node
         alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
         alert.reason = " ".join(self.reason.split())[:REASON_CHARACTERS_MAX]

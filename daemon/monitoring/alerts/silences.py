@@ -8,7 +8,7 @@ from typing import Any
 from daemon.monitoring.alerts.states import is_open, matches
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.state.history import kind_word_of, name_of
+from daemon.state.history import kind_name_of, name_of
 from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
@@ -50,7 +50,7 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
     return CreateSilenceReply(silence=silence, alert_count=count)
 
 
-def plan_end(draft: Draft, text: str) -> Silence:
+def plan_end_silence(draft: Draft, text: str) -> Silence:
     """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
     found = [each for each in nameable(draft.store).table(Silence) if _has_id(each, text)]
     if len(found) > 1:
@@ -66,7 +66,7 @@ def _has_id(stored: Any, text: str) -> bool:
 
 
 def _scope(store: Store, target: str) -> Silence:
-    found = dict(_meanings(store, target, short=False)) or dict(_meanings(store, target, short=True))
+    found = dict(_matching_scopes(store, target, short=False)) or dict(_matching_scopes(store, target, short=True))
     if not found:
         known = (name_of(each) for kind in (objects.Node, objects.App, objects.Service) for each in store.table(kind))
         rule = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
@@ -79,7 +79,7 @@ def _scope(store: Store, target: str) -> Silence:
     return next(iter(found.values()))
 
 
-def _meanings(store: Store, target: str, short: bool) -> Iterator[tuple[str, Silence]]:
+def _matching_scopes(store: Store, target: str, short: bool) -> Iterator[tuple[str, Silence]]:
     """Yields a description and a scope for each match of `target`. `short` matches bare names and alert id prefixes."""
     for kind in (objects.Node, objects.App, objects.Service, objects.Volume, Certificate):
         stored: Any
@@ -87,7 +87,7 @@ def _meanings(store: Store, target: str, short: bool) -> Iterator[tuple[str, Sil
             if target in ((stored.meta.name,) if short else (stored.meta.id, name_of(stored))):
                 tenant = "" if kind is objects.Node else tenant_of(stored)
                 subject = "" if kind is objects.App else name_of(stored)
-                words = f"{kind_word_of(stored)} {name_of(stored)} ({stored.meta.id})"
+                words = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
                 yield words, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
     for alert in store.table(Alert) if short else ():
         if _has_id(alert, target) or (target == alert.subject and alert.subject_kind in ("cluster", "maintenance")):

@@ -13,12 +13,12 @@ def is_open(alert: Alert) -> bool:
     return alert.state != Alert.STATE_RESOLVED
 
 
-def is_news(alert: Alert) -> bool:
+def should_notify(alert: Alert) -> bool:
     """Returns whether receivers should be notified of the alert."""
     return alert.state == Alert.STATE_FIRING and not alert.silenced_by and not alert.explained_by
 
 
-def in_order(alerts: Iterable[Alert]) -> list[Alert]:
+def sort_alerts(alerts: Iterable[Alert]) -> list[Alert]:
     """Sorts alerts: firing, pending, resolved; then causes before effects, the worst first, the newest first."""
     return sorted(
         alerts,

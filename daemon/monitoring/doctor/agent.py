@@ -36,7 +36,7 @@ class DoctorAgent:
         self._prober = Prober(subject.network, reports, metrics)
         self._view = subject.view
         self._examiner = HostCheck(subject.system, subject, self._prober.failing, may_go)
-        self._room = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:
         """Probes other hosts until cancelled."""
@@ -47,12 +47,12 @@ class DoctorAgent:
         return self._view.nodes
 
     async def examine(self) -> ExamineReply:
-        async with self._room:
+        async with self._limiter:
             return await self._examiner.examine()
 
     async def observe_path(self, request: ObservePathRequest) -> PathObservation:
         """Inspects this host's part of a path. Raises Refused if its network is not known yet."""
-        async with self._room:
+        async with self._limiter:
             try:
                 return await self._network.observe_path(request)
             except NetworkError as error:

@@ -13,7 +13,7 @@ from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.monitoring.doctor.findings.addresses import address_findings
 from daemon.monitoring.doctor.findings.builders import note
-from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, in_order
+from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, sort_findings
 from daemon.monitoring.doctor.findings.disks import disk_quota_findings
 from daemon.monitoring.doctor.findings.host import CHECKS as HOST_CHECKS
 from daemon.monitoring.doctor.findings.regions import region_findings
@@ -68,7 +68,7 @@ class ClusterCheck:
             answers[own_id] = Answer(await self._own.examine())
 
         others = [node for node in nodes if node.meta.id != own_id and node.state != objects.NODE_STATE_DOWN]
-        chosen = _most_telling(others, hosts_max - 1) if hosts_max else others
+        chosen = _sample_hosts(others, hosts_max - 1) if hosts_max else others
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_raft)
             nursery.start_soon(ask_self)
@@ -102,7 +102,7 @@ class ClusterCheck:
         found += unused_findings(store)
         found += disk_quota_findings(store.table(objects.Tenant))
         if store.table(objects.Cluster):
-            found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
+            found = sort_findings([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(
             findings=found,
             hosts_asked=[node.meta.name for node in nodes if node.meta.id in answers],
@@ -115,7 +115,7 @@ class ClusterCheck:
     async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str], briefly: bool) -> None:
         context = self._context
         channel = (
-            context.peers.briefly(node.meta.id, node.address, node.api_port)
+            context.peers.temporary_host(node.meta.id, node.address, node.api_port)
             if briefly
             else contextlib.nullcontext(context.host(node))
         )
@@ -139,7 +139,7 @@ class ClusterCheck:
         return None
 
 
-def _most_telling(nodes: Sequence[objects.Node], count: int) -> Sequence[objects.Node]:
+def _sample_hosts(nodes: Sequence[objects.Node], count: int) -> Sequence[objects.Node]:
     if len(nodes) <= count:
         return nodes
     shuffled = random.sample(nodes, len(nodes))
@@ -155,7 +155,7 @@ def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
     return f"answers: {error.details() or error.code().name.lower()}"
 
 
-def alone(
+def single_host_reply(
     reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
 ) -> doctor.DoctorReply:
     """Builds the reply of a host that cannot ask any other. `why` replaces the usual note."""
@@ -176,5 +176,5 @@ def alone(
         found.append(doctor.Finding(where=name))
         found[-1].MergeFrom(finding)
     return doctor.DoctorReply(
-        findings=in_order(found), hosts_asked=[name], hosts_answered=[name], checks=reply.checks, asked=name
+        findings=sort_findings(found), hosts_asked=[name], hosts_answered=[name], checks=reply.checks, asked=name
     )

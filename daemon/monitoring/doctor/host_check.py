@@ -40,7 +40,7 @@ class HostCheck:
         self._system = system
         self._subject = subject
         self._failing = failing
-        self._may_go = may_go
+        self._cleanup_advice = may_go
 
     async def examine(self) -> ExamineReply:
         """Examines the host. Its problems become findings and never raise."""
@@ -93,7 +93,7 @@ class HostCheck:
         network, now_s = subject.network, clock.unix_s()
         upstreams = network.upstream_servers()
         found: dict[str, Any] = {
-            **standing_facts(subject),
+            **alert_facts(subject),
             "volumes": subject.volumes(),
             "containerd_error": subject.runtime.error,
             "network_error": subject.network_agent.error,
@@ -105,7 +105,7 @@ class HostCheck:
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             **_consensus_facts(subject),
             "set_aside": [*map(str, await trio.to_thread.run_sync(damaged.kept_in, subject.identity.folder.parent))],
-            "may_go": self._may_go(),
+            "may_go": self._cleanup_advice(),
             "loops_failing": _loops_failing(subject.leadership),
             "overload": leading.overload() if (leading := subject.leadership and subject.leadership.current) else None,
             "side_loops_failing": side_loops.failing(),
@@ -140,12 +140,12 @@ def _site_findings(subject: HostContext | None) -> Iterator[Finding]:
         yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, subject.connected(), listening))
 
 
-def standing_facts(subject: HostContext) -> dict[str, Any]:
+def alert_facts(subject: HostContext) -> dict[str, Any]:
     """Returns the fields of HostFacts that alerts use and that need no survey of the machine."""
     return {
         "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
         "renewal_problem": subject.renewal.problem,
-        "backup_problem": subject.backups.trouble() if subject.backups is not None else "",
+        "backup_problem": subject.backups.current_problem() if subject.backups is not None else "",
     }
 
 

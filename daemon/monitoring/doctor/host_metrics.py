@@ -20,7 +20,7 @@ from raft.member import Member
 from spec.words import in_tenant
 
 RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
-_OF_NETWORK = {
+_NETWORK_HELP = {
     "apply": "Passes that brought the kernel's network in line with the cluster.",
     "apply_failure": "Failed passes over the kernel's network.",
     "check": "Comparisons of the kernel's network with the desired one.",
@@ -89,7 +89,7 @@ class HostMetrics:
             if isinstance(value, int) and field.name.endswith("_count") and field.name != "drift_count":
                 name = field.name.removesuffix("_count")
                 prefix = "" if name.startswith("dns_") else "network_"
-                yield _counter(f"fairway_{prefix}{name}_total", _OF_NETWORK[name], value)
+                yield _counter(f"fairway_{prefix}{name}_total", _NETWORK_HELP[name], value)
         by_kind = {**dict.fromkeys(KINDS, 0), **counters.drift_by_kind}
         yield Family(
             "fairway_network_drift_total",

@@ -58,7 +58,7 @@ async def wait_connected(member: Member, node_id: str) -> None:
             await trio.sleep(POLL_INTERVAL_S)
 
 
-def own_part(member: Member) -> host.RaftMember:
+def local_raft_status(member: Member) -> host.RaftMember:
     """Returns this host's current Raft status."""
     status = member.status()
     return host.RaftMember(
@@ -105,7 +105,7 @@ class ControlRaft:
 
 async def ask_voters(context: VoterContext, known: Iterable[objects.Node]) -> control.RaftStatusReply:
     """Collects the voters' Raft status. `known` lists all nodes, since a host outside consensus has an empty store."""
-    own = own_part(context.member)
+    own = local_raft_status(context.member)
     nodes = [node for node in known if node.role == objects.NODE_ROLE_VOTER or node.meta.id in own.voters]
     answers: dict[str, host.RaftMember | str] = {context.identity.node_id: own}
     async with trio.open_nursery() as nursery:

@@ -19,7 +19,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from daemon.monitoring.events.database import EventFile, is_damage
-from daemon.monitoring.events.filter import EventFilter, Place, Span, gaps, joined, newest_overlap
+from daemon.monitoring.events.filter import EventFilter, EventPosition, Span, gaps, merge_spans, newest_overlap
 from daemon.monitoring.events.log import EventLog
 from daemon.monitoring.events.plan import events_of
 from daemon.node.errors import Kind, Refused
@@ -30,7 +30,7 @@ from raft.store import Store
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
-Placed = tuple[Place, Event]
+PositionedEvent = tuple[EventPosition, Event]
 
 FILE_NAME = "events.sqlite"
 AGE_MS_MAX = 30 * 86_400_000
@@ -54,7 +54,7 @@ class EventArchive:
         self._lock = trio.Lock()
         self._batches = store.watch()
         self._covered: list[Span] | None = None  # by the file; None until it has been read
-        self._unwritten: deque[tuple[Span, list[Placed]]] = deque()
+        self._unwritten: deque[tuple[Span, list[PositionedEvent]]] = deque()
         self._unwritten_count = 0
         self._failing = False
         self.revision = store.revision  # up to which it has followed the store
@@ -85,7 +85,7 @@ class EventArchive:
             with trio.move_on_after(RETRY_S, shield=True):
                 await self._flush()
                 with contextlib.suppress(Refused):
-                    await self._use(self._file.close)
+                    await self._run_in_thread(self._file.close)
 
     async def catch_up(self) -> None:
         """Waits until it has the events up to the store's current revision, or FILL_WAIT_S_MAX has passed."""
@@ -96,8 +96,8 @@ class EventArchive:
             await self.filled.wait()
 
     async def read(
-        self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool = False
-    ) -> tuple[list[Placed], Place | None]:
+        self, wanted: EventFilter, start: EventPosition | None, count: int, newest_first: bool = False
+    ) -> tuple[list[PositionedEvent], EventPosition | None]:
         """Returns a batch of events beyond `start`, and the position to continue from (None at the end).
 
         If the file is unusable, it returns only the events in memory.
@@ -110,7 +110,7 @@ class EventArchive:
             if start is None or (place < start if newest_first else place > start)
         }
         with contextlib.suppress(Refused):
-            found.update(await self._use(self._file.read, wanted, start, count, newest_first))
+            found.update(await self._run_in_thread(self._file.read, wanted, start, count, newest_first))
         places = sorted(found)[::sign][:count]
         events = [(place, found[place]) for place in places if wanted.matches(found[place])]
         return events, places[-1] if len(places) == count else None
@@ -119,27 +119,27 @@ class EventArchive:
 
     async def gaps(self) -> list[Span]:
         """Returns the revision spans whose events are missing. Raises Refused."""
-        await self._use(self._load)
-        return gaps(joined([*(self._covered or ()), *(span for span, _ in self._unwritten)]), self.revision)
+        await self._run_in_thread(self._load)
+        return gaps(merge_spans([*(self._covered or ()), *(span for span, _ in self._unwritten)]), self.revision)
 
-    async def newest_of(self, wanted: Sequence[Span]) -> tuple[Span, list[Placed]] | None:
+    async def newest_of(self, wanted: Sequence[Span]) -> tuple[Span, list[PositionedEvent]] | None:
         """Returns the newest part of these revisions that the file has, with its events. Raises Refused."""
         if not self._failing:
             await self._flush()
 
-        def read() -> tuple[Span, list[Placed]] | None:
-            span = newest_overlap(joined(wanted), self._load())
+        def read() -> tuple[Span, list[PositionedEvent]] | None:
+            span = newest_overlap(merge_spans(wanted), self._load())
             return span and self._file.read_span(span, self.READ_MAX)
 
-        return await self._use(read)
+        return await self._run_in_thread(read)
 
-    async def add(self, span: Span, events: Sequence[Placed]) -> None:
+    async def add(self, span: Span, events: Sequence[PositionedEvent]) -> None:
         """Stores `events`, which must be all events of these revisions. Raises Refused."""
-        await self._use(self._store_events, [span], events, clock.unix_ms())
+        await self._run_in_thread(self._store_events, [span], events, clock.unix_ms())
 
     # ---- the file -------------------------------------------------------------------------------------
 
-    def _keep(self, span: Span, events: list[Placed]) -> None:
+    def _keep(self, span: Span, events: list[PositionedEvent]) -> None:
         if not events and self._unwritten and self._unwritten[-1][0][1] == span[0]:
             last, events_before = self._unwritten.pop()
             self._unwritten.append(((last[0], span[1]), events_before))
@@ -160,7 +160,7 @@ class EventArchive:
             return True
         events = [each for _, events in waiting for each in events]
         try:
-            await self._use(self._store_events, [span for span, _ in waiting], events, clock.unix_ms())
+            await self._run_in_thread(self._store_events, [span for span, _ in waiting], events, clock.unix_ms())
         except Refused:
             return False
         if self._failing:
@@ -176,8 +176,8 @@ class EventArchive:
             self._covered = self._file.covered()
         return self._covered
 
-    def _store_events(self, spans: Sequence[Span], events: Sequence[Placed], now_unix_ms: int) -> None:
-        covered = joined([*self._load(), *spans])
+    def _store_events(self, spans: Sequence[Span], events: Sequence[PositionedEvent], now_unix_ms: int) -> None:
+        covered = merge_spans([*self._load(), *spans])
         # Either time may be wrong: this host's, or that of the leader, which the events have.
         newest_unix_ms = min(now_unix_ms, max((event.unix_ms for _, event in events), default=0))
         disk, bytes_max = self._statvfs(self._file.path.parent), BYTES_MAX
@@ -187,7 +187,7 @@ class EventArchive:
         self._file.write(events, covered)
         self._covered = covered
 
-    async def _use(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def _run_in_thread(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs `work` in a thread. Raises Refused. A damaged file is replaced, which makes everything a gap."""
         async with self._lock:
             try:

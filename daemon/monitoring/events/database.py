@@ -10,7 +10,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from daemon.monitoring.events.filter import EventFilter, Place, Span, is_notable, share_of, text_of
+from daemon.monitoring.events.filter import EventFilter, EventPosition, Span, is_notable, search_text, tenant_of_event
 from proto.objects_pb2 import Event
 from raft.database import choose_locking_mode
 
@@ -78,7 +78,7 @@ class EventFile:
     def covered(self) -> list[Span]:
         return self._database.execute("select after, until from covered order by after").fetchall()
 
-    def write(self, events: Sequence[tuple[Place, Event]], covered: Sequence[Span]) -> None:
+    def write(self, events: Sequence[tuple[EventPosition, Event]], covered: Sequence[Span]) -> None:
         """Writes the events and the covered spans atomically. Existing events stay unchanged."""
         with self._database as database:
             database.executemany("insert or ignore into events values (?,?,?,?,?,?,?,?,?,?)", map(_columns, events))
@@ -86,8 +86,8 @@ class EventFile:
             database.executemany("insert into covered values (?, ?)", covered)
 
     def read(
-        self, wanted: EventFilter, start: Place | None, count: int, newest_first: bool
-    ) -> list[tuple[Place, Event]]:
+        self, wanted: EventFilter, start: EventPosition | None, count: int, newest_first: bool
+    ) -> list[tuple[EventPosition, Event]]:
         """Returns the next events beyond `start`, a few of which may not match. Also raises DecodeError."""
         tests: list[tuple[str, object]] = [
             ("instr(words, ?) = 1", wanted.kind),
@@ -112,7 +112,7 @@ class EventFile:
         order = "revision desc, position desc" if newest_first else "revision, position"
         return self._select(f"{' and '.join(conditions)} order by {order} limit ?", (*values, count))
 
-    def read_span(self, span: Span, count: int) -> tuple[Span, list[tuple[Place, Event]]]:
+    def read_span(self, span: Span, count: int) -> tuple[Span, list[tuple[EventPosition, Event]]]:
         """Returns the newest whole revisions of `span` that hold about `count` events, and those events."""
         within = "revision > ? and revision <= ?"
         last = f"select revision from events where {within} order by revision desc limit 1 offset ?"
@@ -145,12 +145,12 @@ class EventFile:
             database.executemany("delete from events where revision = ? and position = ?", rows)
         return len(rows)
 
-    def _select(self, condition: str, values: Sequence[object]) -> list[tuple[Place, Event]]:
+    def _select(self, condition: str, values: Sequence[object]) -> list[tuple[EventPosition, Event]]:
         rows = self._database.execute(f"select revision, position, content from events where {condition}", values)
         return [((revision, position), Event.FromString(content)) for revision, position, content in rows.fetchall()]
 
 
-def _columns(placed: tuple[Place, Event]) -> tuple[object, ...]:
+def _columns(placed: tuple[EventPosition, Event]) -> tuple[object, ...]:
     place, event = placed
-    searched = event.unix_ms, share_of(event), event.app, event.subject_id, event.warning, is_notable(event)
-    return *place, *searched, text_of(event), event.SerializeToString()
+    searched = event.unix_ms, tenant_of_event(event), event.app, event.subject_id, event.warning, is_notable(event)
+    return *place, *searched, search_text(event), event.SerializeToString()

@@ -10,7 +10,7 @@ from proto.objects_pb2 import Event
 from raft.schema import Owner
 from spec.app import DEFAULT_TENANT
 
-Place = tuple[int, int]  # an event's revision and its index within that revision; the same on every voter
+EventPosition = tuple[int, int]  # an event's revision and its index within that revision; the same on every voter
 Span = tuple[int, int]  # the revisions after the first, up to the second
 
 SPANS_MAX = 1_000  # beyond it, the oldest gaps are given up
@@ -33,18 +33,18 @@ class EventFilter:
         return (
             event.unix_ms >= self.since_unix_ms
             and not 0 < self.until_unix_ms < event.unix_ms
-            and (not self.tenants or share_of(event) in self.tenants)
+            and (not self.tenants or tenant_of_event(event) in self.tenants)
             and self.kind in ("", event.kind)
             and self.app in ("", event.app)
             and (not self.service or self.service == _service_of(event))
             and self.subject_id in ("", event.subject_id)
             and (event.warning or not self.warnings)
             and (not self.notable or is_notable(event))
-            and all(word in text_of(event) for word in self.words)
+            and all(word in search_text(event) for word in self.words)
         )
 
 
-def share_of(event: Event) -> str:
+def tenant_of_event(event: Event) -> str:
     """Returns the event's tenant, or "" for an event of the cluster itself."""
     return (event.tenant or DEFAULT_TENANT) if owner_of_event(event) is Owner.TENANT else ""
 
@@ -54,12 +54,12 @@ def is_notable(event: Event) -> bool:
     return event.kind != "task" or bool(event.actor)
 
 
-def text_of(event: Event) -> str:
+def search_text(event: Event) -> str:
     """Returns the text that a search matches against."""
     return f"{event.kind} {event.subject} {event.action} {event.actor} {event.message} {event.subject_id}".casefold()
 
 
-def joined(spans: Iterable[Span]) -> list[Span]:
+def merge_spans(spans: Iterable[Span]) -> list[Span]:
     """Returns the spans sorted, with those that touch merged."""
     found: list[Span] = []
     for after, until in sorted(spans):

@@ -20,7 +20,7 @@ class EventQueue:
 
     def __init__(self, events_max: int) -> None:
         self._events_max = events_max
-        self._shares: dict[str | None, deque[tuple[int, objects.Event]]] = {}  # each event with its position
+        self._by_tenant: dict[str | None, deque[tuple[int, objects.Event]]] = {}  # each event with its position
         self._length = 0
         self._position = 0  # of the newest event
 
@@ -32,28 +32,28 @@ class EventQueue:
             self._position += 1
             self._length += 1
             share = event.tenant if owner_of_event(event) is Owner.TENANT else None
-            self._shares.setdefault(share, deque()).append((self._position, event))
+            self._by_tenant.setdefault(share, deque()).append((self._position, event))
             if self._length > self._events_max:
-                self._pop(max(self._shares, key=lambda each: len(self._shares[each])))
+                self._pop(max(self._by_tenant, key=lambda each: len(self._by_tenant[each])))
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
         """Returns the events after `position`, and the new position. Position 0 precedes all events."""
         new = (
-            each for share in self._shares.values() for each in takewhile(lambda e: e[0] > position, reversed(share))
+            each for share in self._by_tenant.values() for each in takewhile(lambda e: e[0] > position, reversed(share))
         )
         return [event for _, event in sorted(new)], self._position
 
     def take(self, count_max: int) -> list[objects.Event]:
         """Removes the oldest events and returns them."""
         oldest = heapq.merge(
-            *([(at, name) for at, _ in islice(share, count_max)] for name, share in self._shares.items())
+            *([(at, name) for at, _ in islice(share, count_max)] for name, share in self._by_tenant.items())
         )
         return [self._pop(name) for _, name in islice(oldest, count_max)]
 
     def _pop(self, share: str | None) -> objects.Event:
-        _, event = self._shares[share].popleft()
-        if not self._shares[share]:
-            del self._shares[share]
+        _, event = self._by_tenant[share].popleft()
+        if not self._by_tenant[share]:
+            del self._by_tenant[share]
         self._length -= 1
         return event
 

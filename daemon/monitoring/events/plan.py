@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import cast
 
 from daemon.state.claims import format_failover
-from daemon.state.history import format_change, kind_word_of, name_of
-from daemon.state.services import follows_hosts, is_job
-from daemon.state.tasks import ending
+from daemon.state.history import format_change, kind_name_of, name_of
+from daemon.state.services import is_global, is_job
+from daemon.state.tasks import end_reason
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
@@ -21,8 +21,8 @@ from raft.store import Change, ChangeBatch
 from spec.words import plural
 
 RECOVERED = "recovered"  # the action that ends a warning
-_THE_CLUSTER = ("leader", "node")  # actors that events do not name
-Words = tuple[str, str, bool]  # action, message, warning
+_INTERNAL_ACTORS = ("leader", "node")  # actors that events do not name
+EventDetails = tuple[str, str, bool]  # action, message, warning
 
 _TASK_ACTIONS = {
     objects.TASK_STATE_ASSIGNED: "assigned",
@@ -43,7 +43,7 @@ def events_of(batch: ChangeBatch) -> list[objects.Event]:
     return found
 
 
-def _message(change: Change) -> list[Words]:
+def _message(change: Change) -> list[EventDetails]:
     before, after = change.before, change.after
     match change.table:
         case "tasks":
@@ -85,16 +85,16 @@ def _message(change: Change) -> list[Words]:
     return [(action, "", False)] if kind is not None and action in kind.events else []
 
 
-def _rotation(before: Rotation, after: Rotation) -> list[Words]:
+def _rotation(before: Rotation, after: Rotation) -> list[EventDetails]:
     replaced = " and ".join(name for name, wanted in (("CA", after.ca), ("cluster key", after.key)) if wanted)
     action = {Rotation.PHASE_TRUST: "rotating", Rotation.PHASE_DONE: "rotated"}.get(after.phase)
     return [(action, replaced, False)] if action and before.phase != after.phase else []
 
 
-def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words]:
+def _task(before: objects.Task | None, after: objects.Task | None) -> list[EventDetails]:
     if after is None:
         return []
-    words: list[Words] = []
+    words: list[EventDetails] = []
     state = after.status.state
     was = before.status.state if before is not None else objects.TASK_STATE_UNSPECIFIED
     if state == objects.TASK_STATE_PENDING:
@@ -108,7 +108,7 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words
             and after.desired == objects.DESIRED_STATE_RUNNING
         )
         over = state in (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
-        words.append((_TASK_ACTIONS[state], ending(after) if over else after.status.message, bad))
+        words.append((_TASK_ACTIONS[state], end_reason(after) if over else after.status.message, bad))
     if before is not None and before.status.ready != after.status.ready and state == objects.TASK_STATE_RUNNING:
         words.append(("ready", "", False) if after.status.ready else ("unready", after.status.message, True))
     told = before is None or before.desired != after.desired
@@ -117,8 +117,8 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words
     return words
 
 
-def _volume(before: objects.Volume, after: objects.Volume) -> list[Words]:
-    words: list[Words] = []
+def _volume(before: objects.Volume, after: objects.Volume) -> list[EventDetails]:
+    words: list[EventDetails] = []
     if after.failover != before.failover:
         words.append(("failed-over", format_failover(after.failover), True))
     elif before.HasField("move") and after.node_id == before.move.node_id:
@@ -134,16 +134,16 @@ def _volume(before: objects.Volume, after: objects.Volume) -> list[Words]:
     return words
 
 
-def _backups(before: BackupStatus, after: BackupStatus) -> list[Words]:
+def _backups(before: BackupStatus, after: BackupStatus) -> list[EventDetails]:
     return [("backups-removed", after.removed, False)] if after.removed != before.removed else []
 
 
-def _node(before: objects.Node | None, after: objects.Node | None) -> list[Words]:
+def _node(before: objects.Node | None, after: objects.Node | None) -> list[EventDetails]:
     if after is None:
         return [("removed", "", False)]
     if before is None:
         return [("joined", after.address, False)]
-    words: list[Words] = []
+    words: list[EventDetails] = []
     if before.state != after.state:
         if after.state == objects.NODE_STATE_DOWN:
             words.append(("down", after.state_message, True))
@@ -159,14 +159,14 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Words
     return words
 
 
-def _service(before: objects.Service | None, after: objects.Service | None) -> list[Words]:
+def _service(before: objects.Service | None, after: objects.Service | None) -> list[EventDetails]:
     if after is None:
         return [("removed", "", False)]
     if before is None:
-        return [("created", _extent(after.spec), False)]
+        return [("created", _format_scale(after.spec), False)]
     if after.removing and not before.removing:
         return [("removing", "its tasks are being stopped", False)]
-    words: list[Words] = []
+    words: list[EventDetails] = []
     if before.generation != after.generation:
         words.append(("updated", f"version {after.generation}", False))
     if before.rollout.state != after.rollout.state or before.generation != after.generation:
@@ -176,16 +176,16 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
     if before.spec.replicas != after.spec.replicas:
         by_load = before.autoscaling.changed_unix_ms != after.autoscaling.changed_unix_ms
         why = f" ({after.autoscaling.changed_message})" if by_load else ""
-        words.append(("scaled", f"{_extent(before.spec)} -> {_extent(after.spec)}{why}", False))
+        words.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{why}", False))
     if not words and (before.spec != after.spec or before.meta.labels != after.meta.labels):
         words.append(("reconfigured", "its tasks keep running", False))
     words += _runs(before, after)
     return words
 
 
-def _runs(before: objects.Service, after: objects.Service) -> list[Words]:
+def _runs(before: objects.Service, after: objects.Service) -> list[EventDetails]:
     known = {run.number: run.outcome for run in before.runs}
-    words: list[Words] = []
+    words: list[EventDetails] = []
     for run in after.runs:
         if run.number not in known and run.number > before.run_count:
             words.append(("run", f"run {run.number} began", False))
@@ -199,13 +199,13 @@ def _runs(before: objects.Service, after: objects.Service) -> list[Words]:
     return words
 
 
-def _extent(spec: objects.ServiceSpec) -> str:
-    if follows_hosts(spec):
+def _format_scale(spec: objects.ServiceSpec) -> str:
+    if is_global(spec):
         return "one task on each host"
     return plural(spec.replicas, "completion" if is_job(spec) else "replica")
 
 
-def _rollout(service: objects.Service) -> list[Words]:
+def _rollout(service: objects.Service) -> list[EventDetails]:
     rollout = service.rollout
     match rollout.state:
         case objects.Rollout.STATE_GOING if rollout.back_to:
@@ -221,10 +221,10 @@ def _rollout(service: objects.Service) -> list[Words]:
     return []
 
 
-def _maintenance(before: Maintenance | None, after: Maintenance) -> list[Words]:
+def _maintenance(before: Maintenance | None, after: Maintenance) -> list[EventDetails]:
     if before is None:
         return [("started", f"by {after.started_by}", False)]
-    words: list[Words] = []
+    words: list[EventDetails] = []
     for old, host in zip(before.hosts, after.hosts, strict=True):
         if old.state != host.state and host.steps:
             state = MaintenanceHost.State.Name(host.state).removeprefix("STATE_").lower()
@@ -235,7 +235,7 @@ def _maintenance(before: Maintenance | None, after: Maintenance) -> list[Words]:
     return words
 
 
-def _image(before: objects.Image | None, after: objects.Image | None) -> list[Words]:
+def _image(before: objects.Image | None, after: objects.Image | None) -> list[EventDetails]:
     if after is None:
         return [("removed", "", False)]
     if before is None or before.manifest_digest != after.manifest_digest:
@@ -247,7 +247,7 @@ def _event(revision: int, change: Change, action: str, message: str, warning: bo
     subject = cast(objects.Task, change.after or change.before)  # any kind: only Meta and app are read
     return objects.Event(
         unix_ms=change.unix_ms or subject.meta.updated_unix_ms,
-        kind=kind_word_of(subject),
+        kind=kind_name_of(subject),
         action=action,
         subject_id=change.id,
         subject=name_of(subject),
@@ -256,5 +256,5 @@ def _event(revision: int, change: Change, action: str, message: str, warning: bo
         app=app_of(subject),
         revision=revision,
         warning=warning,
-        actor=change.actor if change.actor.partition("/")[0] not in _THE_CLUSTER else "",
+        actor=change.actor if change.actor.partition("/")[0] not in _INTERNAL_ACTORS else "",
     )

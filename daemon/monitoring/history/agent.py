@@ -14,8 +14,8 @@ from daemon.monitoring.history.archive import Archive
 from daemon.monitoring.history.encoding import pack
 from daemon.monitoring.history.recording import RouteRates, Ticks, lines_of, usage_values
 from daemon.monitoring.history.series import Lines, Span
-from daemon.monitoring.history.store import SUMMARY, Choice, HistoryStore
-from daemon.monitoring.history.summaries import KEEPERS, candidates, next_span
+from daemon.monitoring.history.store import SUMMARY, HistoryStore, LineFilter
+from daemon.monitoring.history.summaries import SUMMARY_REPLICAS, candidates, next_span
 from daemon.network.ingress.traffic import Traffic
 from daemon.node.host.view import HostView
 from daemon.node.rpc.peers import Peers
@@ -42,7 +42,7 @@ class HistoryAgent:
         self._service_ids: tuple[int, dict[str, str]] = -1, {}  # with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
-        tick, counted = self._ticks.of(sample.unix_ms, sample.monotonic_s), self._traffic.counted
+        tick, counted = self._ticks.of(sample.unix_ms, sample.monotonic_s), self._traffic.last_sample
         routes = self._routes.values(counted, self._routed_services() if counted else {})
         lines = lines_of(tick, chain(usage_values(sample, self._node_id), routes))
         try:
@@ -74,7 +74,7 @@ class HistoryAgent:
                     kept_until[node.meta.id] = await self._send(node, extracts)
                 except (grpc.aio.AioRpcError, ConnectionError) as error:  # it is down, or has an older release
                     logger.debug("%s does not take this host's summary: %s", node.meta.name, error)
-                if len(kept_until) == KEEPERS:
+                if len(kept_until) == SUMMARY_REPLICAS:
                     break
             self._kept_until = kept_until
 
@@ -99,7 +99,7 @@ class HistoryAgent:
 
 
 def _summary(span: Span, own: HistoryStore) -> history.HistoryExtract:
-    lines, _ = own.read(span, Choice())
+    lines, _ = own.read(span, LineFilter())
     for key, line in lines.items():
         if key.kind == history.HISTORY_KIND_SLOT:
             lines[key] = {metric: line[metric] for metric in SLOT_METRICS if metric in line}

@@ -11,7 +11,7 @@ import trio
 
 from daemon.monitoring.history.encoding import pack, unpack, unpack_span
 from daemon.monitoring.history.series import Lines, Span
-from daemon.monitoring.history.store import LINES_MAX, OWN, SUMMARY, Choice, HistoryStore
+from daemon.monitoring.history.store import LINES_MAX, OWN, SUMMARY, HistoryStore, LineFilter
 from daemon.node.errors import Refused
 from daemon.node.ids import is_id
 from daemon.node.rpc.caller import Caller
@@ -32,7 +32,7 @@ class Archive:
         self._summaries: dict[str, HistoryStore] | None = None  # by node id; the one written last is last
         self._lock = trio.Lock()
 
-    async def close_at_the_end(self) -> None:
+    async def close_on_cancel(self) -> None:
         """Closes the files when cancelled. An open file could lock out the next archive of this process."""
         try:
             await trio.sleep_forever()
@@ -76,7 +76,7 @@ class Archive:
         span, summaries = unpack_span(request.span), self._kept()
         lines_max = min(request.lines_max, POINTS_MAX // span.cells)
         owner_ids, parts, metrics = map(frozenset, (request.owner_ids, request.parts, request.metrics))
-        choice = Choice(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)
+        choice = LineFilter(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)
         store = summaries.get(request.summary_of) if request.summary_of else self._own
         lines, truncated = store.read(span, choice) if store is not None else ({}, False)
         reply = history.ReadHostHistoryReply(extract=pack(span, lines), truncated=truncated)

@@ -10,7 +10,7 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.monitoring.history.encoding import unpack
-from daemon.monitoring.history.queries import Question, reply_of
+from daemon.monitoring.history.queries import HistoryQuery, reply_of
 from daemon.monitoring.history.series import TICK_MS, TICK_S, Key, Lines, Span, add_line
 from daemon.node.errors import Refused
 from daemon.node.rpc.fan_out import ask_each
@@ -21,7 +21,7 @@ from proto.process.grpc_trio import call
 
 HOST_S_MAX = 5.0
 ALWAYS_ASKED_HOSTS_MAX = 32
-REMEMBERED_S, REMEMBERED_QUESTIONS_MAX = 300.0, 256
+CACHE_TTL_S, CACHED_QUERIES_MAX = 300.0, 256
 _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
@@ -37,7 +37,7 @@ class _Holders:
         """Returns whether this entry is fresh and covers `span`, allowing for the time that has passed."""
         age_s = clock.monotonic_s() - self.asked_s
         moved_on = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
-        return age_s < REMEMBERED_S and moved_on
+        return age_s < CACHE_TTL_S and moved_on
 
 
 class Gatherer:
@@ -51,14 +51,14 @@ class Gatherer:
         self._voter = voter
         self._holders: dict[int, _Holders] = {}  # by the hash of a question
 
-    async def answer(self, question: Question) -> history.ReadHistoryReply:
+    async def answer(self, question: HistoryQuery) -> history.ReadHistoryReply:
         gathering = _Gathering(self._voter, question)
         if question.owners:
             await self._ask_hosts(question, gathering)
-            await gathering.ask_keepers()
+            await gathering.ask_replicas()
         return await trio.to_thread.run_sync(gathering.reply)
 
-    async def _ask_hosts(self, question: Question, gathering: _Gathering) -> None:
+    async def _ask_hosts(self, question: HistoryQuery, gathering: _Gathering) -> None:
         everybody = {node.meta.id for node in self._voter.store.table(objects.Node)}
         span = question.span
         about = hash((question.kind, span.width, *question.owners.items()))
@@ -73,29 +73,29 @@ class Gatherer:
         if len(everybody) > ALWAYS_ASKED_HOSTS_MAX:
             self._holders.pop(about, None)
             self._holders[about] = _Holders(clock.monotonic_s(), span, gathering.holders())
-            if len(self._holders) > REMEMBERED_QUESTIONS_MAX:
+            if len(self._holders) > CACHED_QUERIES_MAX:
                 del self._holders[next(iter(self._holders))]
 
 
 class _Gathering:
-    def __init__(self, voter: VoterContext, question: Question) -> None:
+    def __init__(self, voter: VoterContext, question: HistoryQuery) -> None:
         self._voter, self._question = voter, question
         self._request, self._span = question.for_hosts(), question.gathered_span()
         self._lines: Lines = {}
         self._hosts: dict[Key, set[str]] = {}  # names
         self._truncated = question.truncated
         self._merging = trio.Lock()
-        self._gave: set[str] = set()
-        self._keepers: dict[str, list[tuple[int, str]]] = {}  # by node id: where a summary ends, and who has it
+        self._contributors: set[str] = set()
+        self._replicas: dict[str, list[tuple[int, str]]] = {}  # by node id: where a summary ends, and who has it
         self.asked: set[str] = set()
         self.silent: dict[str, history.SilentHistory] = {}
 
     def holders(self) -> set[str]:
         """Returns the hosts that have, or may have, data for this query."""
         return (
-            self._gave
+            self._contributors
             | self.silent.keys()
-            | {replica for each in self._keepers.values() for _, replica in each}
+            | {replica for each in self._replicas.values() for _, replica in each}
         )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
@@ -110,13 +110,13 @@ class _Gathering:
     def _absent(self) -> list[str]:
         """Returns the hosts that have a replicated summary and did not answer or were removed."""
         store = self._voter.store
-        return sorted(each for each in self._keepers if each in self.silent or store.get(objects.Node, each) is None)
+        return sorted(each for each in self._replicas if each in self.silent or store.get(objects.Node, each) is None)
 
-    async def ask_keepers(self) -> None:
+    async def ask_replicas(self) -> None:
         async def one(node_id: str) -> None:
             request = history.ReadHostHistoryRequest(summary_of=node_id)
             request.MergeFrom(self._request)
-            for until_tick, replica in sorted(self._keepers[node_id], reverse=True):
+            for until_tick, replica in sorted(self._replicas[node_id], reverse=True):
                 if not await self._fetch(replica, node_id, request):
                     if node_id in self.silent:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
@@ -132,7 +132,7 @@ class _Gathering:
             if told.extract.lines:
                 async with self._merging:
                     await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), told.extract)
-                self._gave.add(node_id)
+                self._contributors.add(node_id)
         except Refused:
             return "is down"
         except (grpc.aio.AioRpcError, ConnectionError) as error:
@@ -142,7 +142,7 @@ class _Gathering:
             return "gave an answer that cannot be read"
         self._truncated |= told.truncated
         for summarised, until_tick in told.summaries.items():
-            self._keepers.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
+            self._replicas.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
         return ""
 
     def _merge(self, host: str, extract: history.HistoryExtract) -> None:

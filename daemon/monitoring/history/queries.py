@@ -45,7 +45,7 @@ class Owner:
 
 
 @dataclass(frozen=True)
-class Question:
+class HistoryQuery:
     kind: history.HistoryKind.ValueType
     span: Span  # of the reply
     until_tick: int
@@ -84,7 +84,7 @@ class Question:
         return key.kind == self.kind and owner is not None and (not owner.parts or key.part in owner.parts)
 
 
-def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: int, all_tenants: bool) -> Question:
+def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: int, all_tenants: bool) -> HistoryQuery:
     """Validates the request and resolves its targets. Raises Refused."""
     units = UNITS.get(request.kind)
     if units is None:
@@ -106,8 +106,8 @@ def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
         name = full_name(stored) if isinstance(stored, objects.Volume) else f"{stored.app}/{stored.meta.name}"
         owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
     chosen = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
-    node_ids = frozenset(_whereabouts(store, request.kind, chosen)) - {""}
-    return Question(
+    node_ids = frozenset(_current_node_ids(store, request.kind, chosen)) - {""}
+    return HistoryQuery(
         request.kind, span, until_tick, metrics, chosen, lines_max, len(owners) > lines_max, node_ids, all_tenants
     )
 
@@ -186,7 +186,7 @@ def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
     return service, str(task.slot)
 
 
-def _whereabouts(store: Store, kind: int, owners: Mapping[str, Owner]) -> Iterator[str]:
+def _current_node_ids(store: Store, kind: int, owners: Mapping[str, Owner]) -> Iterator[str]:
     for owner_id in owners:
         if kind == history.HISTORY_KIND_HOST:
             yield owner_id
@@ -196,7 +196,7 @@ def _whereabouts(store: Store, kind: int, owners: Mapping[str, Owner]) -> Iterat
             yield from (task.node_id for task in store.table(objects.Task).by("service", owner_id))
 
 
-def reply_of(question: Question, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
+def reply_of(question: HistoryQuery, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
     """Builds the reply. `hosts` has the names of the hosts that measured each line."""
     span, units = question.span, UNITS[question.kind]
     reply = history.ReadHistoryReply(

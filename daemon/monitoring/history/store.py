@@ -66,7 +66,7 @@ SUMMARY = Layout(Tier(4, DAY_TICKS, 12 << 20), Tier(120, KEPT_TICKS, 12 << 20))
 
 
 @dataclass(frozen=True)
-class Choice:
+class LineFilter:
     """Selects the lines and metrics to read. An empty field matches everything."""
 
     kind: int | None = None
@@ -93,7 +93,7 @@ class HistoryStore:
         self._period: Span | None = None
         self._open: Lines = {}  # of `_period`
         self._until_tick = 0
-        self._complained = ""
+        self._last_logged_error = ""
 
     def close(self) -> None:
         if self._database is not None:
@@ -158,7 +158,7 @@ class HistoryStore:
 
     # ---- reading -------------------------------------------------------------------------------------
 
-    def read(self, span: Span, choice: Choice) -> tuple[Lines, bool]:
+    def read(self, span: Span, choice: LineFilter) -> tuple[Lines, bool]:
         """Returns the lines that have measurements in the span, and whether some were left out."""
         found: Lines = {}
         truncated = False
@@ -170,14 +170,14 @@ class HistoryStore:
                 truncated = True
         return found, truncated
 
-    def has_any(self, span: Span, choice: Choice) -> bool:
+    def has_any(self, span: Span, choice: LineFilter) -> bool:
         """Returns whether `read` may find something."""
         coarse = self.layout.coarse
         keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
         stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
         return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
 
-    def _pieces(self, span: Span, until: int, choice: Choice) -> Iterator[tuple[Key, Line]]:
+    def _pieces(self, span: Span, until: int, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
         fine, coarse = self.layout.fine, self.layout.coarse
         self._connect()
@@ -210,7 +210,7 @@ class HistoryStore:
         query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
         return [tier.period(at) for (at,) in self._select(query, tier.width, tier.period(span.start).start, span.end)]
 
-    def _stored(self, period: Span, choice: Choice) -> Iterator[tuple[Key, Line]]:
+    def _stored(self, period: Span, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
         query = "SELECT kind, owner, part, series FROM lines WHERE width = ? AND start = ?"
         values: list[object] = [period.width, period.start]
         if choice.kind is not None:
@@ -259,7 +259,7 @@ class HistoryStore:
             if database := self._connect():
                 with database:
                     change(database)
-                self._complained = ""
+                self._last_logged_error = ""
         except sqlite3.Error as error:
             self._failed(error)
 
@@ -267,9 +267,9 @@ class HistoryStore:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGED:
             logger.warning("the history in %s is damaged (%s); starting a new one", self.path, error)
             self.delete()
-        elif str(error) != self._complained:
+        elif str(error) != self._last_logged_error:
             logger.warning("the history in %s cannot be kept (%s); recent values stay in memory", self.path, error)
-            self._complained = str(error)
+            self._last_logged_error = str(error)
 
 
 def _journal(database: sqlite3.Connection, extract: HistoryExtract) -> None:

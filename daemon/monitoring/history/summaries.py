@@ -14,7 +14,7 @@ from daemon.monitoring.history.store import SUMMARY
 from daemon.state.pending_reasons import ZONE_LABEL
 from proto.objects_pb2 import Node
 
-KEEPERS = 2
+SUMMARY_REPLICAS = 2
 CANDIDATES_MAX = 8
 
 

@@ -13,7 +13,7 @@ import trio
 from daemon.agent.volumes.metrics import volume_labels
 from daemon.leader.context import VoterContext
 from daemon.node.metrics import Family, Owner, Sample, family
-from daemon.state.services import is_job, serving_wanted
+from daemon.state.services import desired_running_count, is_job
 from daemon.state.tasks import alive, serving
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
@@ -89,7 +89,7 @@ def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
     values: dict[str, float] = {}
     if not is_job(service.spec):
         states = Counter(task.status.state for task in tasks if alive(task))
-        values["service_tasks_wanted"] = serving_wanted(service, tasks)
+        values["service_tasks_wanted"] = desired_running_count(service, tasks)
         values["service_tasks_running"] = states[objects.TASK_STATE_RUNNING]
         values["service_tasks_ready"] = sum(map(serving, tasks))
         values["service_tasks_pending"] = states[objects.TASK_STATE_PENDING]

@@ -17,7 +17,7 @@ from daemon.leader.context import VoterContext, require_voter
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind, check_issued_by, parse_peer
 from daemon.node.identity.identity import Identity
-from daemon.node.join_port.limits import Tally
+from daemon.node.join_port.limits import AttemptLimiter
 from daemon.node.metrics import Visible
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.peers import Peers
@@ -33,7 +33,7 @@ FRESH_S = 60.0  # for which a worker caches an answer. Revocations reach it at o
 STALE_S_MAX = 24 * 3600.0  # while no voter answers, which is when metrics matter most
 VOTER_S_MAX = 1.5
 VOTERS_ASKED_MAX = 4
-REMEMBERED_MAX = 4096  # credentials
+CACHED_MAX = 4096  # credentials
 WRONG_PER_MINUTE_MAX = 30  # wrong credentials from one address that a worker checks with voters
 _UNKNOWN = "the cluster does not know this token"
 _Key = tuple[str, str, bytes]
@@ -77,16 +77,18 @@ class Scrapers:
         self._identity, self._revocations, self._store = identity, revocations, store
         self._peers, self._voters = peers, voters
         self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
-        self._wrong = Tally(WRONG_PER_MINUTE_MAX, 60_000, REMEMBERED_MAX)
+        self._wrong = AttemptLimiter(WRONG_PER_MINUTE_MAX, 60_000, CACHED_MAX)
 
     async def admit(self, authorization: str, certificate_der: bytes | None, address: str) -> Visible:
         """Returns what the caller may see. Runs per request: a connection may outlast its credential. Raises
         Refused."""
-        asked = self._by_certificate(certificate_der) if certificate_der and not authorization else _by(authorization)
+        asked = (
+            self._by_certificate(certificate_der) if certificate_der and not authorization else _by_token(authorization)
+        )
         if self._store is not None:
             reply = check_scraper(self._store, asked, clock.unix_ms())
         else:
-            reply = await self._remembered(asked, address)
+            reply = await self._check_cached(asked, address)
         if reply.refusal:
             raise Refused(reply.refusal, Kind.DENIED)
         self._revocations.check(PeerIdentity(PeerKind(asked.kind), asked.name))
@@ -110,7 +112,7 @@ class Scrapers:
             raise Refused(str(error), Kind.DENIED) from error
         return CheckScraperRequest(kind=peer.kind.value, name=peer.name)
 
-    async def _remembered(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
+    async def _check_cached(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
         key, now_s = (asked.kind, asked.name, tickets.digest(asked.secret)), trio.current_time()
         since_s, known = self._known.get(key, (now_s, None))
         if known is not None and now_s - since_s < FRESH_S:
@@ -127,7 +129,7 @@ class Scrapers:
             self._wrong.note(address, now_s * 1000)
         else:
             self._known[key] = now_s, reply
-            if len(self._known) > REMEMBERED_MAX:
+            if len(self._known) > CACHED_MAX:
                 self._known.popitem(last=False)
         return reply
 
@@ -141,7 +143,7 @@ class Scrapers:
         return None
 
 
-def _by(authorization: str) -> CheckScraperRequest:
+def _by_token(authorization: str) -> CheckScraperRequest:
     # The discovery of Prometheus 2.42 leaves out the scheme unless the configuration names it.
     scheme, _, token = authorization.rpartition(" ")
     if not token or scheme.strip().lower() not in ("bearer", ""):

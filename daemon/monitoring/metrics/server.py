@@ -53,7 +53,7 @@ class MetricsServer:
         self._identity, self._sockets, self._admit, self._pages, self._opened = identity, sockets, admit, pages, opened
         self._tls: tuple[int, ssl.SSLContext] | None = None  # with the identity's generation
         self._open = Connections(JoinLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
-        self._room = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
+        self._limiter = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
 
     async def run(self, address: str, port: int) -> None:
         """Serves until cancelled. If the port is taken it keeps retrying, since the host works without it."""
@@ -125,7 +125,7 @@ class MetricsServer:
             page = self._pages.get(request.target.decode("latin-1").partition("?")[0])
             if page is None:
                 raise Refused(f"this port serves {', '.join(self._pages)}", Kind.NOT_FOUND)
-            async with self._room:
+            async with self._limiter:
                 return HTTPStatus.OK, page.content_type, await page.read(visible)
         except Refused as refused:
             return _STATUS.get(refused.kind, HTTPStatus.SERVICE_UNAVAILABLE), _TEXT, f"{refused.message}\n"

@@ -17,7 +17,7 @@ from runtime.inside.usage import Pressure, Traffic
 
 SERVICE_KEPT_S = 3600.0  # after its last task here, so that the counters of a restart loop go on
 
-_OF_TASKS = (
+_TASK_METRICS = (
     ("cpu_seconds_total", "cpu_s", "CPU time of a task, on all cores."),
     ("cpu_periods_total", "cpu_periods", "Scheduler periods in which a task with a CPU limit wanted to run."),
     ("cpu_throttled_periods_total", "throttled_periods", "Scheduler periods in which a task reached its CPU limit."),
@@ -30,7 +30,7 @@ _OF_TASKS = (
     ("disk_read_bytes_total", "read_bytes", "Bytes that a task read from block devices."),
     ("disk_written_bytes_total", "written_bytes", "Bytes that a task wrote to block devices."),
 )
-_OF_INTERFACES = (
+_INTERFACE_METRICS = (
     ("receive_bytes", "received_bytes", "Bytes received"),
     ("receive_packets", "received_packets", "Packets received"),
     ("receive_errors", "received_errors", "Receive errors"),
@@ -40,7 +40,7 @@ _OF_INTERFACES = (
     ("transmit_errors", "sent_errors", "Send errors"),
     ("transmit_drops", "sent_drops", "Outgoing packets dropped"),
 )
-_OF_DEVICES = (
+_DEVICE_METRICS = (
     ("reads_total", "reads", "Completed reads of a disk."),
     ("read_bytes_total", "read_bytes", "Bytes read from a disk."),
     ("writes_total", "writes", "Completed writes to a disk."),
@@ -66,7 +66,7 @@ class UsageMetrics:
         collector.subscribe(self._count)
 
     async def refresh(self) -> None:
-        self._sample = await self._collector.look()
+        self._sample = await self._collector.read_now()
         self._note_services(self._sample.monotonic_s)
 
     def __call__(self) -> Iterator[Family]:
@@ -117,7 +117,7 @@ def task_families(tasks: Sequence[TaskSample]) -> Iterator[Family]:
         return family(f"fairway_task_{name}", help, samples)
 
     yield of_each("start_time_seconds", "Unix time at which a task started.", lambda each: each.started_unix_ms / 1000)
-    for name, field, help in _OF_TASKS:
+    for name, field, help in _TASK_METRICS:
         yield of_each(name, help, attrgetter(f"counters.{field}"))
     yield of_each("cpu_limit_cores", "CPU limit of a task that has one.", lambda each: each.cpu_limit_cores or None)
     yield of_each(
@@ -125,7 +125,7 @@ def task_families(tasks: Sequence[TaskSample]) -> Iterator[Family]:
         "Memory limit of a task that has one.",
         lambda each: each.counters.memory_limit_bytes or None,
     )
-    for name, field, what in _OF_INTERFACES:
+    for name, field, what in _INTERFACE_METRICS:
         yield of_each(f"network_{name}_total", f"{what} in a task's own network namespace.", _of_network(field))
     stalls = [each for task, labels, owner in named for each in _stalls(task.counters.pressure, labels, owner)]
     yield family("fairway_task_pressure_seconds_total", "Time for which a task waited for CPU, memory or I/O.", stalls)
@@ -159,10 +159,10 @@ def host_families(host: HostCounters) -> Iterator[Family]:
     yield family(
         "fairway_host_pressure_seconds_total", "Time for which processes waited for CPU, memory or I/O.", stalls
     )
-    for name, field, what in _OF_INTERFACES:
+    for name, field, what in _INTERFACE_METRICS:
         samples = [Sample({"device": device}, getattr(each, field)) for device, each in host.interfaces.items()]
         yield family(f"fairway_host_network_{name}_total", f"{what} on an interface of the host.", samples)
-    for name, field, help in _OF_DEVICES:
+    for name, field, help in _DEVICE_METRICS:
         samples = [Sample({"device": device}, getattr(each, field)) for device, each in host.devices.items()]
         yield family(f"fairway_host_disk_{name}", help, samples)
     counted = [disk for disk in host.disks if disk.inodes]

@@ -13,7 +13,7 @@ from daemon.access.audit.filtering import is_shown
 from daemon.access.audit.index import AuditIndex
 from daemon.access.history import may_see_event
 from daemon.monitoring.events.archive import EventArchive
-from daemon.monitoring.events.filter import EventFilter, Place
+from daemon.monitoring.events.filter import EventFilter, EventPosition
 from daemon.monitoring.summaries.queries import has_words, limit_of, words_of
 from daemon.monitoring.summaries.yielding import Yielder
 from daemon.node.errors import Refused
@@ -42,10 +42,15 @@ def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
 
 
 async def newest_events(
-    archive: EventArchive, store: Store, access: Access, wanted: EventFilter, count: int, start: Place | None = None
-) -> tuple[list[tuple[Place, objects.Event]], Place | None]:
+    archive: EventArchive,
+    store: Store,
+    access: Access,
+    wanted: EventFilter,
+    count: int,
+    start: EventPosition | None = None,
+) -> tuple[list[tuple[EventPosition, objects.Event]], EventPosition | None]:
     """Returns up to `count` events that the caller may see, and the position to continue from (None at the end)."""
-    found: list[tuple[Place, objects.Event]] = []
+    found: list[tuple[EventPosition, objects.Event]] = []
     wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
     while looked_at < max(EXAMINED_MAX, 2 * count):
         events, start = await archive.read(wanted, start, step, newest_first=True)
@@ -144,5 +149,5 @@ def _audit_row(key: str, record: AuditRecord) -> Summary:
     )
 
 
-def _event_key(place: Place) -> str:
+def _event_key(place: EventPosition) -> str:
     return " ".join(f"{_NUMBER_MAX - number:015x}" for number in place)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.monitoring.summaries.tallies import Tally, task_problem
-from daemon.node.host.conditions import BARRING
+from daemon.node.host.conditions import BLOCKING
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import Problem
@@ -18,7 +18,7 @@ def node_problem(node: objects.Node) -> Problem | None:
     if lacking := node.description.missing_features:
         return _problem(Problem.KIND_NODE_UNFIT, node, _joined("gets no tasks", "; ".join(lacking)), 0)
     for condition in node.conditions:
-        if condition.kind in BARRING:
+        if condition.kind in BLOCKING:
             message = _joined("gets no new tasks", condition.message)
             return _problem(Problem.KIND_NODE_UNFIT, node, message, condition.since_unix_ms)
     return None

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from daemon.state.services import is_job, serving_wanted
+from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, done_well, ended, ending, is_history, serving, succeeded
+from daemon.state.tasks import age_key, alive, done_well, end_reason, ended, is_history, serving, succeeded
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -61,7 +61,7 @@ class Tallies:
 
 
 def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
-    tally, generation = Tally(serving_wanted(service, tasks), task_count=len(tasks)), service.generation
+    tally, generation = Tally(desired_running_count(service, tasks), task_count=len(tasks)), service.generation
     for task in tasks:
         status = task.status
         if status.state == objects.TASK_STATE_RUNNING and task.desired == objects.DESIRED_STATE_RUNNING:
@@ -82,7 +82,7 @@ def task_problem(task: objects.Task) -> str:
     if status.state == objects.TASK_STATE_LOST:
         return status.message or "its host is down"
     if ended(task):
-        return ending(task) if _has_failed(task) else ""
+        return end_reason(task) if _has_failed(task) else ""
     if not alive(task) or serving(task):
         return ""
     if status.health == objects.HEALTH_UNHEALTHY:

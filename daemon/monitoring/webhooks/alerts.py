@@ -8,9 +8,9 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
-from daemon.monitoring.webhooks.alerts_plan import due, plan_notices, plan_taken
-from daemon.monitoring.webhooks.answer import Answer
-from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
+from daemon.monitoring.webhooks.alerts_plan import due, plan_delivered, plan_notices
+from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
 from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
@@ -68,14 +68,14 @@ class AlertSender:
                 await changed.wait()
                 await trio.sleep(GATHER_S)
 
-    async def _send_all(self, webhook: Webhook, repeat: bool) -> Answer | None:
+    async def _send_all(self, webhook: Webhook, repeat: bool) -> DeliveryResult | None:
         """Sends the due messages and returns the last failure, if any. A rejected message does not block the others."""
-        context, tried, failures = self._context, set[str](), list[Answer]()
+        context, tried, failures = self._context, set[str](), list[DeliveryResult]()
         while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
             try:
                 store = await context.current_store()  # a leader that was replaced must not send it too
             except Refused as refused:
-                return Answer(refused.message, again=True)
+                return DeliveryResult(refused.message, again=True)
             waiting = due(store, webhook, clock.unix_ms(), repeat).messages
             message = next((each for each in waiting if not tried.issuperset(one.meta.id for one in each.alerts)), None)
             if message is None:
@@ -86,7 +86,7 @@ class AlertSender:
                 await self._mark(webhook, message)
             else:
                 failures.append(answer)
-            await note(context, webhook, (failures[-1] if failures else answer).problem)
+            await record_outcome(context, webhook, (failures[-1] if failures else answer).problem)
             await trio.sleep(0 if answer.again else PACE_S)
         return failures[-1] if failures else None
 
@@ -95,11 +95,11 @@ class AlertSender:
         while True:
             try:
                 writer = self._context.leading().writer
-                return await writer.commit(lambda draft: plan_taken(draft, webhook, message))
+                return await writer.commit(lambda draft: plan_delivered(draft, webhook, message))
             except Refused:
                 await trio.sleep(PACE_S)
 
-    async def _back_off(self, webhook: Webhook, failure: Answer, failures: int) -> None:
+    async def _back_off(self, webhook: Webhook, failure: DeliveryResult, failures: int) -> None:
         """Waits after a failure. A new alert ends the wait, but not before the receiver's Retry-After has passed."""
 
         def notices() -> set[str]:

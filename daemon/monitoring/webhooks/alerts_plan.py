@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 
-from daemon.monitoring.alerts.states import in_order
+from daemon.monitoring.alerts.states import sort_alerts
 from daemon.monitoring.webhooks.message import Message, group_of, name_of, severity_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
@@ -46,7 +46,7 @@ def wants(webhook: Webhook, alert: Alert) -> bool:
     return webhook.only_app in ("", alert.app) and not names.isdisjoint(webhook.events)
 
 
-def is_news_for(store: Store, webhook: Webhook, alert: Alert) -> bool:
+def should_notify_webhook(store: Store, webhook: Webhook, alert: Alert) -> bool:
     """Returns whether to notify the webhook. An explained alert counts only if the webhook does not get its cause."""
     if alert.state != Alert.STATE_FIRING or alert.silenced_by or not wants(webhook, alert):
         return False
@@ -69,7 +69,7 @@ def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]
     firing = [each for each in store.table(Alert) if each.state == Alert.STATE_FIRING]
     for webhook in filter(gets_alerts, store.table(Webhook)):
         for alert in firing:
-            if _notice_id(webhook, alert) not in store.table(Notice) and is_news_for(store, webhook, alert):
+            if _notice_id(webhook, alert) not in store.table(Notice) and should_notify_webhook(store, webhook, alert):
                 yield _new_notice(webhook, alert), True
 
 
@@ -86,7 +86,7 @@ def _is_needed(store: Store, notice: Notice, now_unix_ms: int) -> bool:
     if webhook is None or notice.sent_unix_ms:
         return webhook is not None
     if alert is None or alert.state == Alert.STATE_FIRING:
-        return alert is not None and is_news_for(store, webhook, alert)
+        return alert is not None and should_notify_webhook(store, webhook, alert)
     return now_unix_ms - alert.resolved_unix_ms < UNSENT_KEPT_MS
 
 
@@ -94,7 +94,7 @@ def _notice_id(webhook: Webhook, alert: Alert) -> str:
     return f"{webhook.meta.id}-{alert.meta.id}"
 
 
-def _present(store: Store, notice: Notice) -> Alert:
+def _current_alert(store: Store, notice: Notice) -> Alert:
     """Returns the current alert, with the notice's group and at least its severity. A deleted one counts as
     resolved."""
     stored = store.get(Alert, notice.alert.meta.id)
@@ -112,14 +112,14 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
     groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
         if _is_needed(store, notice, now_unix_ms):
-            groups[group_of(notice.alert)].append((notice, _present(store, notice)))
+            groups[group_of(notice.alert)].append((notice, _current_alert(store, notice)))
     explained: dict[str, list[Alert]] = defaultdict(list)
     for alert in store.table(Alert) if groups else ():
         if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
             explained[alert.explained_by].append(alert)
     messages, waits_ms = [], []
     for members in groups.values():
-        alerts = in_order(alert for _, alert in members)
+        alerts = sort_alerts(alert for _, alert in members)
         firing = [each for each in alerts if each.state == Alert.STATE_FIRING]
         if not repeat and not any(_has_changed(*each) for each in members):
             continue
@@ -127,7 +127,7 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
         if firing and 0 <= quiet_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
             waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
             continue
-        affected = in_order(each for cause in firing for each in explained[cause.meta.id])
+        affected = sort_alerts(each for cause in firing for each in explained[cause.meta.id])
         milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
         messages.append(Message(firing, alerts[len(firing) :], affected, milder))
     messages.sort(key=lambda each: (not each.firing, each.severity, each.alerts[0].since_unix_ms, each.group))
@@ -157,7 +157,7 @@ def _joined(messages: Sequence[Message]) -> Message:
     )
 
 
-def plan_taken(draft: Draft, webhook: Webhook, message: Message) -> None:
+def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
     for alert in message.alerts:
         notice = draft.store.get(Notice, _notice_id(webhook, alert))
         if alert.state != Alert.STATE_FIRING:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
-class Answer:
+class DeliveryResult:
     """Holds the result of one delivery attempt.
 
     `problem` is empty on full success. `again` means that a retry may help, and `partly` that only some recipients

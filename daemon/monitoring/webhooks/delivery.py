@@ -15,7 +15,7 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to, for_each
 from daemon.monitoring.webhooks import http
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.formats import Envelope, mail_text, request_for
 from daemon.monitoring.webhooks.message import Message, one_line
 from daemon.node.errors import Refused
@@ -36,18 +36,18 @@ from spec.webhook_bodies import headers_in
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 60.0
-SAID_CHARACTERS_MAX = 200
+RESPONSE_CHARACTERS_MAX = 200
 _KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or template
 
 
-async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> Answer:
+async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> DeliveryResult:
     """Makes one attempt. The answer quotes no secret and, for a tenant, no response from a private network."""
     if is_rehearsal(context.store):
-        return Answer(HELD_BACK, again=True)
+        return DeliveryResult(HELD_BACK, again=True)
     try:
         opened = {name: opened_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
     except Refused as refused:
-        return Answer(refused.message)
+        return DeliveryResult(refused.message)
     store, url, password = context.store, opened["sealed_url"].decode(), opened["sealed_password"]
     cluster = next((each.meta.name for each in store.table(objects.Cluster)), "")
     template, headers = (opened[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
@@ -68,22 +68,22 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     path = urlsplit(url)._replace(scheme="", netloc="").geturl()
     keys = _KEY.findall(" ".join((path, template, *envelope.headers.values())))
     secrets = [path if len(path) > 1 else "", login, password.decode(errors="replace"), *keys]
-    return replace(answer, said=_without(secrets, answer.said))
+    return replace(answer, said=_redact(secrets, answer.said))
 
 
-async def _request(message: Message, envelope: Envelope, secret: bytes, login: str, guard: Guard) -> Answer:
+async def _request(message: Message, envelope: Envelope, secret: bytes, login: str, guard: Guard) -> DeliveryResult:
     webhook = envelope.webhook
     try:
         request = request_for(message, envelope)
     except TemplateError as error:
-        return Answer(f"the template cannot be filled in: {error}")
+        return DeliveryResult(f"the template cannot be filled in: {error}")
     headers = {**request.headers, **({"authorization": f"Basic {login}"} if login else {}), **envelope.headers}
     method = "GET" if webhook.type == Webhook.TYPE_HEARTBEAT else "POST"
     options = http.Options(headers, webhook.ca_pem, method, use_proxy=not webhook.confined)  # a proxy evades the guard
     return await http.post(request.url, request.body, secret, guard, options)
 
 
-async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Guard) -> Answer:
+async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Guard) -> DeliveryResult:
     await trio.to_thread.run_sync(importlib.import_module, f"{__package__}.mail")
     from daemon.monitoring.webhooks import mail
 
@@ -95,26 +95,26 @@ async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Gu
     )
 
 
-def _without(secrets: Iterable[str], said: str) -> str:
+def _redact(secrets: Iterable[str], said: str) -> str:
     for secret in sorted(filter(None, secrets), key=len, reverse=True):
         said = said.replace(secret, "***")
-    return one_line(said, SAID_CHARACTERS_MAX)
+    return one_line(said, RESPONSE_CHARACTERS_MAX)
 
 
-def plan_note(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:
+def plan_outcome(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:
     known = draft.store.get(Webhook, webhook_id)
     if known is not None and (known.problem != problem or audit_revision > known.audit_revision):
         after = draft.edit(known)
         after.problem, after.audit_revision = problem, max(known.audit_revision, audit_revision)
 
 
-async def note(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:
+async def record_outcome(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:
     """Stores the problem, for `fairway webhook ls` and `doctor`, and how far the audit log was delivered."""
     if problem:
         logger.warning("sending to webhook %s: %s", webhook.meta.name, problem)
 
     def plan(draft: Draft) -> None:
-        plan_note(draft, webhook.meta.id, problem, audit_revision)
+        plan_outcome(draft, webhook.meta.id, problem, audit_revision)
 
     leading = context.leadership.current
     if leading is not None and preview(plan, context.store, clock.unix_ms()):

@@ -13,7 +13,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
 from daemon.monitoring.events.log import EventLog, EventQueue
 from daemon.monitoring.events.plan import RECOVERED
-from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
+from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
 from daemon.monitoring.webhooks.message import Message
 from daemon.state.history import owner_of_event
 from daemon.state.rehearsal import is_rehearsal
@@ -27,7 +27,7 @@ from spec.webhooks import ALERT, ALL, AUDIT, WARNING, names_alerts
 
 logger = logging.getLogger(__name__)
 WAITING_MAX = 1_000  # events for one webhook; older ones are dropped
-TOGETHER_MAX = 50  # events in one request
+BATCH_EVENTS_MAX = 50  # events in one request
 RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # an hour
 AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # and the last one from then on
 AUDIT_GATHER_S = 1.0  # between requests that are not full, since each one costs a commit
@@ -87,7 +87,7 @@ class WebhookSender:
         waiting = self._waiting[webhook_id]
         try:
             while waiting and (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
-                await self._send(webhook, waiting.take(TOGETHER_MAX))
+                await self._send(webhook, waiting.take(BATCH_EVENTS_MAX))
         except Exception:
             logger.exception("sending events to a webhook failed")
         finally:
@@ -97,7 +97,7 @@ class WebhookSender:
         """Sends the events until they are accepted or retrying is pointless. A rehearsal drops them."""
         for wait_s in (*RETRY_WAITS_S, 0.0):
             answer = await deliver(self._context, webhook, Message(events=events))
-            await note(self._context, webhook, answer.problem)
+            await record_outcome(self._context, webhook, answer.problem)
             store = self._context.store
             if not answer.again or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
                 return
@@ -121,7 +121,7 @@ class AuditSender:
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
                 answer = await deliver(context, webhook, Message(records=page.records))
-                await note(context, webhook, answer.problem, 0 if answer.problem else page.revision)
+                await record_outcome(context, webhook, answer.problem, 0 if answer.problem else page.revision)
                 if answer.problem:
                     await trio.sleep(answer.wait_s(AUDIT_RETRY_WAITS_S, failures))
                     failures += 1

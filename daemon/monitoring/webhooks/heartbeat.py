@@ -7,8 +7,8 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.alerts_plan import why_no_heartbeat
-from daemon.monitoring.webhooks.answer import Answer
-from daemon.monitoring.webhooks.delivery import deliver, note, webhook_loop
+from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
 from proto.process import clock
@@ -31,19 +31,19 @@ class Heartbeats:
             began_s, interval_s = trio.current_time(), webhook.interval_ms / 1000
             answer = await self._beat(webhook)
             if answer.problem != webhook.problem:
-                await note(self._context, webhook, answer.problem)
+                await record_outcome(self._context, webhook, answer.problem)
             await trio.sleep_until(began_s + (answer.wait_s([RETRY_S], 0) if answer.again else interval_s))
 
-    async def _beat(self, webhook: Webhook) -> Answer:
+    async def _beat(self, webhook: Webhook) -> DeliveryResult:
         try:
             store = await self._context.current_store()  # confirmed by a majority
             failing = self._context.leading().failing
         except Refused as refused:
-            return Answer(refused.message, again=True)
+            return DeliveryResult(refused.message, again=True)
         now_unix_ms = clock.unix_ms()
         for name, failure in failing.items():  # such as the one that would raise an alert
             if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
-                return Answer(f"held back while the leader's loop {name!r} fails", again=True)
+                return DeliveryResult(f"held back while the leader's loop {name!r} fails", again=True)
         if why := why_no_heartbeat(store, webhook, now_unix_ms):
-            return Answer(why, again=True)
+            return DeliveryResult(why, again=True)
         return await deliver(self._context, webhook, Message())

@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.node import http_client
 from daemon.node.outgoing import AddressRefused, Guard
 from proto.process import clock
@@ -34,7 +34,7 @@ class Options:
 
 async def post(
     url: str, body: bytes, secret: bytes, refused: Guard = address_problem, options: Options | None = None
-) -> Answer:
+) -> DeliveryResult:
     """Makes one attempt."""
     options = options or Options()
     headers = {"content-type": JSON} if body else {}
@@ -54,12 +54,12 @@ async def post(
     try:
         response = await http_client.send(request)
     except http_client.BadUrl as error:
-        return Answer(f"{error}; create the webhook again")
+        return DeliveryResult(f"{error}; create the webhook again")
     except (AddressRefused, http_client.NoResponse) as error:
-        return Answer(str(error), again=isinstance(error, http_client.NoResponse))
+        return DeliveryResult(str(error), again=isinstance(error, http_client.NoResponse))
     again, said = response.status in (408, 429) or response.status >= 500, response.body.decode(errors="replace")
     wait_s = retry_after_s(response.retry_after, said, clock.unix_ms()) if again else 0.0
-    return Answer(response.problem, again, wait_s, status=f"status {response.status}", said=said)
+    return DeliveryResult(response.problem, again, wait_s, status=f"status {response.status}", said=said)
 
 
 def retry_after_s(header: str, body: str, now_unix_ms: int) -> float:

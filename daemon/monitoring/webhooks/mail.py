@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.node.outgoing import CONNECT_S_MAX, AddressRefused, Guard, addresses_of, describe_failure, trust
 from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
 
@@ -55,14 +55,14 @@ class Server:
     ca_pem: str = ""
 
 
-async def send(server: Server, mail: Mail, refused: Guard) -> Answer:
+async def send(server: Server, mail: Mail, refused: Guard) -> DeliveryResult:
     """Makes one attempt to send the mail."""
     host, port = urlsplit(server.url).hostname or "", port_of(server.url)
     try:
         with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
             try:
                 return await trio.to_thread.run_sync(
-                    _converse,
+                    _run_session,
                     socket.fromfd(connection.fileno(), connection.family, connection.type),
                     server,
                     mail,
@@ -73,11 +73,11 @@ async def send(server: Server, mail: Mail, refused: Guard) -> Answer:
                 with contextlib.suppress(OSError):
                     connection.shutdown(socket.SHUT_RDWR)  # ends a thread that was abandoned
     except AddressRefused as error:
-        return Answer(str(error))
+        return DeliveryResult(str(error))
     except (trio.TooSlowError, TimeoutError):
-        return Answer(f"{host} does not answer within {TRY_S_MAX:.0f} s", again=True)
+        return DeliveryResult(f"{host} does not answer within {TRY_S_MAX:.0f} s", again=True)
     except (OSError, UnicodeError) as error:
-        return Answer(describe_failure(host, error), again=True)
+        return DeliveryResult(describe_failure(host, error), again=True)
 
 
 async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketType:
@@ -118,7 +118,7 @@ def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, byte
     return reply
 
 
-def _converse(connection: socket.socket, server: Server, mail: Mail) -> Answer:
+def _run_session(connection: socket.socket, server: Server, mail: Mail) -> DeliveryResult:
     """Runs the SMTP session, blocking. Raises OSError."""
     parts, own_name = urlsplit(server.url), socket.gethostname()
     host = parts.hostname or ""
@@ -133,22 +133,26 @@ def _converse(connection: socket.socket, server: Server, mail: Mail) -> Answer:
             session.ehlo_or_helo_if_needed()
             if parts.scheme == STARTTLS:
                 if not session.has_extn("starttls"):
-                    return Answer(f"{host} offers no STARTTLS; use {PLAIN_SMTP}:// to send without TLS and login")
+                    return DeliveryResult(
+                        f"{host} offers no STARTTLS; use {PLAIN_SMTP}:// to send without TLS and login"
+                    )
                 session.starttls(context=trust(server.ca_pem))
                 session.ehlo_or_helo_if_needed()
             if server.user and (problem := _log_in(session, server)):
-                return Answer(f"{host} {problem}")
-            return _hand_over(session, host, mail)
+                return DeliveryResult(f"{host} {problem}")
+            return _submit(session, host, mail)
         except _Declined as error:
             return _declined(host, error.what, error.code, error.said)
         except smtplib.SMTPResponseException as error:
             return _declined(host, "the session", error.smtp_code, error.smtp_error)
 
 
-def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> Answer:
+def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
     words = said if isinstance(said, str) else said.decode(errors="replace")
     problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
-    return Answer(problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=words)
+    return DeliveryResult(
+        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=words
+    )
 
 
 def _log_in(session: _Session, server: Server) -> str:
@@ -171,7 +175,7 @@ def _log_in(session: _Session, server: Server) -> str:
     return ""
 
 
-def _hand_over(session: _Session, host: str, mail: Mail) -> Answer:
+def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     _expect(f"the sender {mail.sender}", session.mail(mail.sender), 250)
     replies = {each: session.rcpt(each) for each in mail.recipients}
     declined = {each: reply for each, reply in replies.items() if reply[0] not in (250, 251)}
@@ -184,4 +188,4 @@ def _hand_over(session: _Session, host: str, mail: Mail) -> Answer:
         session.quit()
     if declined:
         return _declined(host, ", ".join(declined), *min(declined.values()), partly=True)
-    return Answer(status=f"status {code}", said=said.decode(errors="replace"))
+    return DeliveryResult(status=f"status {code}", said=said.decode(errors="replace"))

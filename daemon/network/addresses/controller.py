@@ -9,10 +9,10 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to, for_each
-from daemon.network.addresses.dns_hosts import HostChoice, of_family
-from daemon.network.addresses.dns_regions import NOTE_EVERY_S, OtherRegions, note_name, note_of
+from daemon.network.addresses.dns_hosts import HostSelector, of_family
+from daemon.network.addresses.dns_regions import HEARTBEAT_EVERY_S, OtherRegions, heartbeat_name, heartbeat_of
 from daemon.network.addresses.hooks.runner import HookFailed
-from daemon.network.addresses.plan import Runs
+from daemon.network.addresses.plan import HookSchedule
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.field_sealing import opened_field
 from daemon.node.ids import new_id
@@ -29,7 +29,7 @@ from spec.cluster_address import variables_of
 
 logger = logging.getLogger(__name__)
 
-HOOK_S_MAX, NOTE_S_MAX = 60.0, 15.0
+HOOK_S_MAX, TXT_HOOK_S_MAX = 60.0, 15.0
 PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
 HEARD_S_MAX = 10.0
 POLL_INTERVAL_S_MAX = 60.0
@@ -59,10 +59,10 @@ class AddressController:
             for each in running:
                 each.changed.set()
 
-        await for_each(self._voter.store, ClusterAddress, run, wakes=_matters, on_change=wake_all)
+        await for_each(self._voter.store, ClusterAddress, run, wakes=_is_relevant, on_change=wake_all)
 
 
-def _matters(batch: ChangeBatch) -> bool:
+def _is_relevant(batch: ChangeBatch) -> bool:
     tables = ("addresses", "nodes", "regions", "clusters")
     return batch.resync or any(each.table in tables or each.id.startswith(FLOATING_PREFIX) for each in batch.changes)
 
@@ -76,13 +76,13 @@ class _AddressWorker:
         self._address = address
         self._status = AddressStatus()  # as it is to be stored
         self._status.CopyFrom(address.status)
-        self._hosts, self._regions, self._runs = HostChoice(), OtherRegions(address.dns_name), Runs()
+        self._hosts, self._regions, self._runs = HostSelector(), OtherRegions(address.dns_name), HookSchedule()
         self._note_needed = trio.Event()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             if self._address.all_regions:
-                nursery.start_soon(self._keep_notes)
+                nursery.start_soon(self._run_txt_heartbeats)
             while True:
                 self.changed = trio.Event()
                 wake_at_s = await self._round()
@@ -124,7 +124,7 @@ class _AddressWorker:
             regions.follow(store.table(Region), self._is_heard)
             status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
             status.awaited_regions[:] = [each for each in regions.awaited if each in regions.silent]
-            if regions.needs_note:
+            if regions.needs_heartbeat:
                 self._note_needed.set()
             else:
                 status.note_problem = ""
@@ -155,37 +155,40 @@ class _AddressWorker:
                 logger.info("%s leads to %s", address.ip or address.dns_name, ", ".join(wanted))
             status.published[:], status.hook_problem = wanted, ""
 
-    async def _keep_notes(self) -> None:
+    async def _run_txt_heartbeats(self) -> None:
         """Exchanges TXT heartbeats while regions are cut off. Never backs off: peers rely on them for liveness."""
         while True:
-            while not self._regions.needs_note:
+            while not self._regions.needs_heartbeat:
                 self._note_needed = trio.Event()
                 await self._note_needed.wait()
             began_s = trio.current_time()
             try:
-                await self._exchange_notes()
+                await self._exchange_heartbeats()
                 self._status.note_problem = ""
             except HookFailed as failure:
                 self._regions.witness_failed(trio.current_time())
                 self._status.note_problem = str(failure)
             self.changed.set()
-            await trio.sleep_until(began_s + NOTE_EVERY_S)
+            await trio.sleep_until(began_s + HEARTBEAT_EVERY_S)
 
-    async def _exchange_notes(self) -> None:
+    async def _exchange_heartbeats(self) -> None:
         """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
         dns_name, regions = self._address.dns_name, self._regions
-        own, note = note_name(dns_name, cluster_of(self._voter.store).region), note_of(new_id(), self._status.addresses)
-        await self._hook(["set-txt", own, *note], NOTE_S_MAX)
+        own, note = (
+            heartbeat_name(dns_name, cluster_of(self._voter.store).region),
+            heartbeat_of(new_id(), self._status.addresses),
+        )
+        await self._hook(["set-txt", own, *note], TXT_HOOK_S_MAX)
         for name in list(regions.silent):
             asked_s = trio.current_time()
-            if regions.read(name, await self._texts(note_name(dns_name, name)), asked_s):
+            if regions.read(name, await self._texts(heartbeat_name(dns_name, name)), asked_s):
                 if note[0] not in await self._texts(own):
                     raise HookFailed("`get-txt` does not print what `set-txt` has just written")
                 logger.warning("region %s is dark, and is left out of %s", name, dns_name)
                 regions.leave_out(name)
 
     async def _texts(self, name: str) -> list[str]:
-        return [each.strip('"') for each in (await self._hook(["get-txt", name], NOTE_S_MAX)).split()]
+        return [each.strip('"') for each in (await self._hook(["get-txt", name], TXT_HOOK_S_MAX)).split()]
 
     async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
         address = self._address

@@ -17,12 +17,12 @@ from raft.store import Store
 
 ADDRESS_LABEL = "ingress-address"
 HOSTS_MAX = 8  # of one cluster: answers must stay small
-RETURN_S = 30.0  # how long a removed host must be healthy before it is listed again
-RETURN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
+HOLD_DOWN_S = 30.0  # how long a removed host must be healthy before it is listed again
+HOLD_DOWN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
 _HOST_STOPS = (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED)
 
 
-class HostChoice:
+class HostSelector:
     """Chooses the hosts for one DNS name. Remembers those it removed, so that a flapping host stays out."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class HostChoice:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
         allowed, listed = allowed_hosts(address), set(address.status.host_ids)
         up = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
-        self._note(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
+        self._track_health(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
         # A proxy that reports an error may still serve its last configuration, which is better than nothing.
         tiers: list[Iterable[objects.Node]] = [
             (node for node in up if not proxy_fails(node) and node.meta.id not in self._return_s),
@@ -57,12 +57,12 @@ class HostChoice:
             self._return_s.pop(node_id, None)
         return chosen
 
-    def _note(self, store: Store, listed: Collection[str], well: Collection[str], now_s: float) -> None:
+    def _track_health(self, store: Store, listed: Collection[str], well: Collection[str], now_s: float) -> None:
         for node_id in listed:
             if node_id not in well and node_id not in self._return_s:
                 at_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
-                again = now_s - at_s < hold_s + RETURN_S_MAX
-                self._dropped[node_id] = now_s, delay_after(2, hold_s, RETURN_S_MAX) if again else RETURN_S
+                again = now_s - at_s < hold_s + HOLD_DOWN_S_MAX
+                self._dropped[node_id] = now_s, delay_after(2, hold_s, HOLD_DOWN_S_MAX) if again else HOLD_DOWN_S
                 self._return_s[node_id] = None
         for node_id, (_, hold_s) in list(self._dropped.items()):
             if node_id not in store.table(objects.Node):

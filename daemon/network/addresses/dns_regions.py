@@ -14,15 +14,15 @@ from daemon.network.addresses.dns_hosts import HOSTS_MAX
 from daemon.state.cluster_addresses import usable_addresses
 from proto.regions_pb2 import Region
 
-NOTE_EVERY_S = 10.0
+HEARTBEAT_EVERY_S = 10.0
 DARK_AFTER_S = 29.0  # three rounds of notes
 
 
-def note_name(dns_name: str, region: str) -> str:
+def heartbeat_name(dns_name: str, region: str) -> str:
     return f"_fairway-{region}.{dns_name.replace('*', '_any')}."
 
 
-def note_of(beat: str, addresses: Iterable[str]) -> list[str]:
+def heartbeat_of(beat: str, addresses: Iterable[str]) -> list[str]:
     return [f"beat={beat}", *addresses]
 
 
@@ -42,7 +42,7 @@ class OtherRegions:
         self._peers: dict[str, _Peer] = {}
         self.silent: list[str] = []  # whose notes are to be read
         self.passive: list[str] = []  # regions that do not manage this name
-        self.needs_note = False
+        self.needs_heartbeat = False
 
     @property
     def addresses(self) -> list[str]:
@@ -60,19 +60,19 @@ class OtherRegions:
     def follow(self, regions: Iterable[Region], is_heard: Callable[[str], bool]) -> None:
         """Updates the peers from stored regions. `is_heard` tells by id whether one answered this leader recently."""
         before, self._peers = self._peers, {}
-        self.silent, self.passive, self.needs_note = [], [], False
+        self.silent, self.passive, self.needs_heartbeat = [], [], False
         for region in sorted(regions, key=lambda each: each.meta.name):
             name, report = region.meta.name, region.report
             if region.state == Region.STATE_SILENT:
                 self._peers[name] = before.get(name, _Peer())
                 self.silent.append(name)
-                self.needs_note = True
+                self.needs_heartbeat = True
             elif region.state == Region.STATE_ANSWERING:
                 told = next((each.addresses for each in report.names if each.dns_name == self._dns_name), None)
                 addresses = _checked(report.ingress_addresses[:HOSTS_MAX] if told is None else told)
                 self._peers[name] = _Peer(addresses if is_heard(region.meta.id) else None)
                 self.passive += [name] * (told is None)
-                self.needs_note |= report.unheard
+                self.needs_heartbeat |= report.unheard
 
     def read(self, name: str, note: Sequence[str], now_s: float) -> bool:
         """Records a note and returns whether to leave its region out. The first one read may be old: it is no proof."""

@@ -11,7 +11,7 @@ REPEAT_S = 300.0  # repairs what was changed by hand
 RETRY_S_MIN, RETRY_S_MAX = 2.0, 120.0
 
 
-class Runs:
+class HookSchedule:
     """Schedules the hook runs of one address for one leadership term."""
 
     def __init__(self) -> None:

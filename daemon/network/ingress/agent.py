@@ -62,8 +62,8 @@ class ProxyAgent:
         self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
         self._applied: DesiredProxy | None = None
         self._fetch_at_s, self._fetch_backoff = 0.0, Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
-        self._wake, self._passed = trio.Event(), Signal()
-        self._running, self._over = trio.CancelScope(), trio.Event()
+        self._wake, self._reconciled = trio.Event(), Signal()
+        self._running, self._stopped = trio.CancelScope(), trio.Event()
         reports.proxy(0 if settings.folder.exists() else None)
 
     def changed(self) -> None:
@@ -86,19 +86,19 @@ class ProxyAgent:
             await self._wait_for_leader()
             while True:
                 self._wake = trio.Event()
-                used = await self._pass()
+                used = await self._reconcile()
                 await trio.sleep(INTERVAL_S_MIN)
                 wait_s = (
                     min(POLL_INTERVAL_S, self._fetch_backoff.delay) if self._secrets.outdated() else POLL_INTERVAL_S
                 )
                 with trio.move_on_after(wait_s if used else math.inf):
                     await self._wake.wait()
-        self._over.set()
+        self._stopped.set()
 
     async def remove(self) -> None:
         """Stops the agent and removes the proxy, after this host has left the cluster."""
         self._running.cancel()
-        await self._over.wait()
+        await self._stopped.wait()
         await trio.to_thread.run_sync(remove_proxy, self._settings)
 
     async def routes_ready(self, task: objects.Task, progress: Callable[[str], None]) -> None:
@@ -116,21 +116,21 @@ class ProxyAgent:
                     break
                 progress("waits for its routes in the mesh")
                 with trio.move_on_after(0.1):  # the kernel's rules may be applied last
-                    await self._passed.next.wait()
+                    await self._reconciled.next.wait()
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
 
     async def _crossings_ready(self, task: objects.Task, revision: int) -> None:
         """Waits briefly for a task's cross-region routes. It may never use them, so it starts in any case."""
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
-            while self._desired.crosses(task):
+            while self._desired.calls_other_regions(task):
                 planned = any(
                     task.address in each.sources for each in (self._applied.crossings if self._applied else ())
                 )
                 if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
                     return
                 with trio.move_on_after(0.1):
-                    await self._passed.next.wait()
+                    await self._reconciled.next.wait()
 
     async def _wait_for_leader(self) -> None:
         """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
@@ -145,7 +145,7 @@ class ProxyAgent:
                     await self._wake.wait()
                 self._wake = trio.Event()
 
-    async def _pass(self) -> bool:
+    async def _reconcile(self) -> bool:
         """Reconciles once, and returns whether to poll again even if nothing changes."""
         revision, error, desired = self._view.revision, "", None
         retry = self._retries.take(started_s := trio.current_time())
@@ -177,7 +177,7 @@ class ProxyAgent:
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(faults))
         # Also after an error: one broken proxy must not hold up every task that is to stop.
         self._reports.proxy(revision if desired is not None else None)
-        self._passed.set()
+        self._reconciled.set()
         with contextlib.suppress(NetworkError, OSError):
             await self.traffic.sample(self._proxy.counting() if self._proxy is not None else None)
         return desired is not None or bool(error)
@@ -186,13 +186,13 @@ class ProxyAgent:
         """Applies the plan. If Envoy rejects it, applies one without the rejected parts."""
         wanted = await self._planned_with_secrets(desired, retry)
         try:
-            await self._put_into_effect(wanted)
+            await self._install(wanted)
         except NetworkError as failure:
             if desired is None or isinstance(failure, Postponed):
                 raise
             if explanation := await self._explain(failure, desired, wanted):
                 raise NetworkError(explanation) from None
-            await self._put_into_effect(await self._planned_with_secrets(desired, False))
+            await self._install(await self._planned_with_secrets(desired, False))
         self._applied, self._explained = desired, None
 
     async def _explain(self, failure: NetworkError, desired: DesiredProxy, wanted: Configuration | None) -> str:
@@ -217,10 +217,10 @@ class ProxyAgent:
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
-        self._secrets.outlast_reboot = desired is not None and _serves_kept_tasks(desired)
+        self._secrets.survive_reboot = desired is not None and _serves_kept_tasks(desired)
         return wanted
 
-    async def _put_into_effect(self, wanted: Configuration | None) -> None:
+    async def _install(self, wanted: Configuration | None) -> None:
         if wanted is not None and (wanted.listeners or wanted.regions):
             await trio.to_thread.run_sync(self._configure, wanted)
         elif self._settings.folder.exists():

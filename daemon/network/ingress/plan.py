@@ -96,7 +96,7 @@ class ProxyView:
             offers=self._calls.offers,
         )
 
-    def crosses(self, task: Task) -> bool:
+    def calls_other_regions(self, task: Task) -> bool:
         """Returns whether calls of a task on this host may go to another region."""
         self._http.follow(self._view)
         self._calls.follow(self._view, self._http.services)

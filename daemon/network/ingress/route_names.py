@@ -33,11 +33,11 @@ class RouteNames:
 
     def flow(self, told: RouteTraffic) -> RouteTraffic | None:
         """Rewrites the names in place and returns the record, or None if its service is hidden."""
-        if not self._sees(told.service):
+        if not self._is_visible(told.service):
             return None
         told.service = self.shown(told.service)
         if "/" in told.caller:  # else the ingress
-            told.caller = self.shown(told.caller) if self._sees(told.caller) else HIDDEN_CALLER
+            told.caller = self.shown(told.caller) if self._is_visible(told.caller) else HIDDEN_CALLER
         return told
 
     def line(self, told: str) -> tuple[str, str] | None:
@@ -46,13 +46,13 @@ class RouteNames:
         time = str(fields["time"])
         if self._apps is None:
             return time, told
-        if not self._sees(str(fields["route"]).rpartition("/")[0]):
+        if not self._is_visible(str(fields["route"]).rpartition("/")[0]):
             return None
         if datetime.datetime.fromisoformat(time).timestamp() * 1000 < self._since_unix_ms:
             return None
         return time, json.dumps(fields | {"route": self.shown(fields["route"])})
 
-    def _sees(self, service: str) -> bool:
+    def _is_visible(self, service: str) -> bool:
         return self._apps is None or service.rpartition("/")[0] in self._apps
 
 

@@ -33,7 +33,7 @@ class ProxySecretCache:
     def __init__(
         self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SecretCache | None = None
     ) -> None:
-        self.outlast_reboot = False  # by a copy on disk
+        self.survive_reboot = False  # by a copy on disk
         self._copies = copies
         self._copied: bool | None = None  # not known
         self.needed: set[SecretName] = set()
@@ -96,13 +96,13 @@ class ProxySecretCache:
 
     def save_copy(self) -> None:
         """Writes or removes the copy on disk that survives a reboot. Blocking. Raises OSError."""
-        if self._copies is None or self._copied == self.outlast_reboot:
+        if self._copies is None or self._copied == self.survive_reboot:
             return
-        if self.outlast_reboot:
+        if self.survive_reboot:
             self._copies.write(_COPY, self._serialised())
         else:
             self._copies.remove(_COPY)
-        self._copied = self.outlast_reboot
+        self._copied = self.survive_reboot
 
     def _serialised(self) -> bytes:
         return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()

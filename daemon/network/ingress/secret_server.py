@@ -37,7 +37,7 @@ def secret_sources(
     """Returns whom to ask: this host if it votes, the leader (whose store is never behind), and one more voter."""
 
     async def own(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
-        return give_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
+        return read_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
 
     async def other(host: Leader, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return await call(peers.host(host.node_id, host.address, host.api_port).ReadProxySecrets(request))  # type: ignore[arg-type]
@@ -47,7 +47,7 @@ def secret_sources(
     return [*([partial(own, voter)] if voter is not None else []), *(partial(other, each) for each in hosts)]
 
 
-def give_secrets(
+def read_secrets(
     store: Store, identity: Identity, node_id: str, request: ReadProxySecretsRequest, now_unix_ms: int
 ) -> ReadProxySecretsReply:
     """Returns the requested secrets, except those the host may not have or this voter lacks so far. Raises Refused."""

@@ -24,7 +24,7 @@ SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
 FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
-SHORT_OF_MEMORY_ENDS = 0.7  # fraction of the limit below which the condition clears
+LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
 
@@ -42,7 +42,7 @@ class Traffic:
         return self._samples[-1][1] if self._samples else {}
 
     @property
-    def counted(self) -> tuple[float, dict[Flow, Counts]] | None:
+    def last_sample(self) -> tuple[float, dict[Flow, Counts]] | None:
         """Returns the time of the last sample, in monotonic seconds, and its counters."""
         return self._samples[-1] if self._samples else None
 
@@ -81,7 +81,7 @@ class Traffic:
     def _report_memory(self, used_bytes: int) -> None:
         """Reports low memory as a node condition, since connections shed by the proxy show in no route's errors."""
         limit_bytes = self._settings.memory_bytes_max
-        short = used_bytes >= limit_bytes * (SHORT_OF_MEMORY_ENDS if self._short_of_memory else SHEDDING)
+        short = used_bytes >= limit_bytes * (LOW_MEMORY_CLEAR_SHARE if self._short_of_memory else SHEDDING)
         if short != self._short_of_memory:
             self._short_of_memory = short
             message = f"the proxy is near its limit of {bytes_text(limit_bytes)}; raise proxy.memory_bytes_max"

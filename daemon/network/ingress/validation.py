@@ -46,17 +46,17 @@ logger = logging.getLogger(__name__)
 AT_ONCE_MAX = 2
 TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
-_room = trio.CapacityLimiter(AT_ONCE_MAX)
+_validators = trio.CapacityLimiter(AT_ONCE_MAX)
 _accepted = AcceptedRoutes()
-_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
+_tenant_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
 
 
-def turn_of(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
+def validation_lock(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
     """Returns the lock that an isolated tenant holds from validation to commit. Two changes that are valid alone may
     not be valid together, and one tenant must not occupy every validator."""
     if isolated_tenant(store, tenant) is None:
         return contextlib.nullcontext()
-    return _turns.setdefault(tenant, trio.Lock())
+    return _tenant_locks.setdefault(tenant, trio.Lock())
 
 
 async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str] | None:
@@ -67,7 +67,7 @@ async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str]
         return None
     check_app(app)
     if any(spec.HasField("policy") for spec in specs):  # it may have thousands of peers
-        await trio.to_thread.run_sync(check_network, app, limiter=_room)
+        await trio.to_thread.run_sync(check_network, app, limiter=_validators)
     elif any(map(has_rules, specs)):
         check_network(app)
     if not serves_http:
@@ -112,7 +112,7 @@ async def _validate(
     own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
     try:
         problem = await trio.to_thread.run_sync(
-            first_problem, services, contents, proxy_settings(context.config), limiter=_room
+            first_problem, services, contents, proxy_settings(context.config), limiter=_validators
         )
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from daemon.node.host.network_values import frontend_value
-from daemon.node.host.policies import as_applied, policy_value
+from daemon.node.host.policies import as_standalone, policy_value
 from daemon.state.endpoints import frontend_of
 from daemon.state.lookup import find_policy
 from net.addresses import ipv4_of
@@ -71,4 +71,4 @@ def _of_services(store: Store) -> Iterator[control.PolicyView]:
     for service in store.table(objects.Service):
         if service.spec.HasField("policy") and not service.removing:
             name = f"{service.app}/{service.meta.name}"
-            yield control.PolicyView(policy=as_applied(service), service=name, selected=[name])
+            yield control.PolicyView(policy=as_standalone(service), service=name, selected=[name])

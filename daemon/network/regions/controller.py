@@ -52,7 +52,7 @@ class _Peer:
     failing_since_s: float | None = None
     report_taken_s: float = -math.inf
     problem_written_s: float = -math.inf
-    its_known_sha256: bytes = b""
+    peer_known_sha256: bytes = b""
     samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     own: tuple[int, RegionReport] | None = None  # with the revision that it was made at
 
@@ -159,7 +159,7 @@ class RegionController:
         except Refused as failure:
             peer.failing_since_s = began_s if peer.failing_since_s is None else peer.failing_since_s
             return await self._note_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
-        peer.heard_s, peer.failing_since_s, peer.its_known_sha256 = trio.current_time(), None, reply.known_sha256
+        peer.heard_s, peer.failing_since_s, peer.peer_known_sha256 = trio.current_time(), None, reply.known_sha256
 
         def answered(newest: Region, now_unix_ms: int) -> Region:
             after = after_answer(newest, reply, peer.samples_ms, now_unix_ms)
@@ -186,7 +186,7 @@ class RegionController:
     async def _call(self, link: Link, region: Region, own: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
         report, digest = self._report(region, peer)
         request = ExchangeReportsRequest(
-            report=report if digest != peer.its_known_sha256 else None,
+            report=report if digest != peer.peer_known_sha256 else None,
             report_sha256=digest,
             known_sha256=region.report_sha256,
         )

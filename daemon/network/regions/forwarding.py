@@ -34,8 +34,8 @@ READ_S_MAX = 10.0
 CHANGE_S_MAX = 25.0
 BEHALF_BYTES_MAX = 4 << 10  # gRPC allows 8 KiB of metadata
 
-_OF_LEADERS = ("GetContext", "ExchangeReports")  # a region needs no grant for them
-_OF_OWN_CERTIFICATE = (*_OF_LEADERS, "RenewContext", "StartRotation")
+_LEADER_METHODS = ("GetContext", "ExchangeReports")  # a region needs no grant for them
+_UNFORWARDED_METHODS = (*_LEADER_METHODS, "RenewContext", "StartRotation")
 _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
 
@@ -47,7 +47,7 @@ async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIter
     if account is not None and account.kind == Account.KIND_REGION:
         await _admit_from_peer(call, account)
     elif caller.region and caller.region != cluster_of(store).region:
-        yield replace(call, handler=partial(_pass_on, links)), _request
+        yield replace(call, handler=partial(_forward, links)), _request
         return
     yield None
 
@@ -59,7 +59,7 @@ async def _admit_from_peer(call: Call, account: Account) -> None:
         raise Refused(
             "a call from another region is not passed on again; name that region at its own peer", Kind.DENIED
         )
-    if name in _OF_LEADERS:
+    if name in _LEADER_METHODS:
         return
     if store.table(Region).unique("account", account.meta.id) is None:
         raise Refused("this invitation is only for `fairway region join`", Kind.DENIED)
@@ -69,15 +69,15 @@ async def _admit_from_peer(call: Call, account: Account) -> None:
         await call.audit()
 
 
-async def _pass_on(links: Links, request: Any, call: Call, send: Send | None = None) -> Any:
+async def _forward(links: Links, request: Any, call: Call, send: Send | None = None) -> Any:
     method = call.method
-    if method.descriptor.name in _OF_OWN_CERTIFICATE:
+    if method.descriptor.name in _UNFORWARDED_METHODS:
         raise Refused("this cannot be done through another region; use a context of that region", Kind.NOT_POSSIBLE)
     try:
         region = find_region(call.member.store, call.caller.region)
     except Refused as refused:  # NOT_FOUND would seem to refer to the object that the request names
         raise Refused(refused.message, Kind.NOT_POSSIBLE) from None
-    name, metadata = region.meta.name, ((BEHALF_KEY, _on_behalf(call)), (TENANT, _tenant_there(call)))
+    name, metadata = region.meta.name, ((BEHALF_KEY, _on_behalf(call)), (TENANT, _remote_tenant(call)))
     if region.state != Region.STATE_ANSWERING:
         raise _silent(name, region.problem or "the pairing is not finished")
     await call.audit()
@@ -97,7 +97,7 @@ async def _pass_on(links: Links, request: Any, call: Call, send: Send | None = N
                 links.give_up(link)
             if code_of(error) == CA_REPLACED and not is_last and not method.descriptor.client_streaming:
                 continue  # it was refused before it began
-            raise _answer_of(name, error, method.rule.changes) from None
+            raise _translate_error(name, error, method.rule.changes) from None
         link.answered_s = trio.current_time()
         return reply
     raise AssertionError("the last try returns or raises")
@@ -115,7 +115,7 @@ def _on_behalf(call: Call) -> str:
     return base64.b64encode(behalf.SerializeToString()).decode()
 
 
-def _tenant_there(call: Call) -> str:
+def _remote_tenant(call: Call) -> str:
     """Returns the tenant to send. Without one, the peer would choose by its grants and might deploy to another."""
     rule = call.method.rule
     is_fixed = rule.scope is Scope.TENANT and (call.access.confined or rule.verb not in (Verb.VIEW, Verb.ADMIN))
@@ -127,7 +127,7 @@ def _silent(name: str, why: str) -> Refused:
     return Refused(f"region {name} does not answer: {why}", Kind.NOT_POSSIBLE, REGION_SILENT)
 
 
-def _answer_of(name: str, error: grpc.aio.AioRpcError, changes: bool) -> Exception:
+def _translate_error(name: str, error: grpc.aio.AioRpcError, changes: bool) -> Exception:
     """Translates a peer's error, so that one about this region's credential does not seem to be about the caller's."""
     failure = failure_of(error)
     if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:

@@ -107,7 +107,7 @@ class Links:
         """Connects to the first voter that answers and has a leader."""
         if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
-        listed = {_place(each): each for each in (*region.fixed_addresses, *region.report.voters)}
+        listed = {_endpoint(each): each for each in (*region.fixed_addresses, *region.report.voters)}
         addresses = sorted(listed.values(), key=lambda each: each == self._failed.get(region.meta.id))
         found: list[Link] = []
         problems = {place: Refused("no answer", Kind.UNAVAILABLE) for place in listed}
@@ -117,7 +117,7 @@ class Links:
                 found.append(await self._open_link(region, own, address))
                 nursery.cancel_scope.cancel()
             except Refused as refused:
-                problems[_place(address)] = refused
+                problems[_endpoint(address)] = refused
                 failed.set()
 
         with trio.move_on_after(CONNECT_S_MAX):
@@ -141,14 +141,14 @@ class Links:
                     self._opened = trio.Event()
                     await self._opened.wait()
                 await beat.sleep(SWEEP_S)
-                for link in list(filter(self._is_over, self._open)):
+                for link in list(filter(self._should_close, self._open)):
                     await self._close(link)
         finally:
             with trio.CancelScope(shield=True):
                 for link in list(self._open):
                     await self._close(link)
 
-    def _is_over(self, link: Link) -> bool:
+    def _should_close(self, link: Link) -> bool:
         if link.region_id and link.region_id not in self._voter.store.table(Region):
             return True
         idle_s_max = IDLE_S_MAX if self._current.get(link.region_id) is link else SWEEP_S
@@ -189,7 +189,7 @@ class Links:
             place = address.host, address.join_port
             reply, greeting = await ask(*place, _cas(region), request, clock.unix_ms(), self._sockets, is_due)
         except Refused as refused:
-            raise Refused(_at_join_port(refused), Kind.UNAVAILABLE) from refused
+            raise Refused(_join_port_problem(refused), Kind.UNAVAILABLE) from refused
         except UnicodeError:
             raise Refused("that is not a valid host name", Kind.UNAVAILABLE) from None
         answer = reply.exchange
@@ -242,11 +242,11 @@ def _cas(region: Region) -> list[bytes]:
     return fingerprints(region.report.ca_pem) if region.report.ca_pem else [region.invited_ca_sha256]
 
 
-def _place(address: VoterAddress) -> str:
+def _endpoint(address: VoterAddress) -> str:
     return place_text(address.host, address.join_port)
 
 
-def _at_join_port(refused: Refused) -> str:
+def _join_port_problem(refused: Refused) -> str:
     """Rewords an error of `ask`, whose messages are written for a joining host."""
     if isinstance(cause := refused.__cause__, OSError):
         return (cause.strerror or "it cannot be reached").lower()

@@ -10,11 +10,11 @@ import secrets
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 
-from daemon.access.accounts import HOUR_MS, VALID_MS_MAX, check_grant, check_room, cluster_ticket, new_account
+from daemon.access.accounts import HOUR_MS, VALID_MS_MAX, check_account_limit, check_grant, cluster_ticket, new_account
 from daemon.access.privileged_services import strictness_warnings
 from daemon.access.revocations import add_revocation
 from daemon.network.regions.own_report import public_voters
-from daemon.network.regions.peer_report import SHA256_BYTES, accepted, usable_addresses
+from daemon.network.regions.peer_report import SHA256_BYTES, sanitized_report, usable_addresses
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.ids import is_id, new_id
@@ -76,7 +76,7 @@ def read_token(text: str) -> Ticket:
 def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal) -> api.RegionReply:
     """Stores a pairing on the joining side before the peer learns of it, so that any later leader can finish it."""
     name = _take_own_name(draft, terms.name)
-    _make_room(draft, name, own.ticket)
+    _clear_conflicts(draft, name, own.ticket)
     account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
     account.meta.name = account_name(own.ticket.region)
     region = new_region(own.ticket, account.meta.id, draft.now_unix_ms)
@@ -96,7 +96,7 @@ def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsReques
         raise Refused(f"the region is now named {name}; ask it for a new token", Kind.NOT_POSSIBLE)
     _check_ticket(offered)
     account = draft.edit(invited)
-    _make_room(draft, name, offered)
+    _clear_conflicts(draft, name, offered)
     account.expires_unix_ms = 0
     account.meta.name = account_name(offered.region)
     region = with_report(new_region(offered, account.meta.id, draft.now_unix_ms), request)
@@ -123,7 +123,7 @@ def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeR
     """Returns a copy of the region with the received report. Raises Refused."""
     after = deepcopy(region)
     if told.HasField("report"):
-        after.report.CopyFrom(accepted(region, told.report))
+        after.report.CopyFrom(sanitized_report(region, told.report))
         after.report_sha256 = told.report_sha256[:SHA256_BYTES]
         if not region.HasField("report"):  # from now on, its voters' addresses come from its reports
             del after.fixed_addresses[:]
@@ -180,8 +180,8 @@ def _invitation(
     grants = [Grant(role=terms.grant.role, tenant=terms.grant.tenant)] if terms.HasField("grant") else []
     for grant in grants:
         check_grant(store, grant)
-    _check_room(store)
-    check_room(store, Account.KIND_REGION)
+    _check_peer_limit(store)
+    check_account_limit(store, Account.KIND_REGION)
     account = new_account("", Account.KIND_REGION, grants, 0)
     ticket = cluster_ticket(store, terms.addresses)
     if not terms.addresses:
@@ -211,7 +211,7 @@ def _check_ticket(ticket: Ticket) -> None:
         raise Refused(f"{ticket.region[:64]!r} cannot be the name of a region: {problem}")
 
 
-def _make_room(draft: Draft, own_name: str, ticket: Ticket) -> None:
+def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     """Refuses conflicts and deletes leftovers of a pairing that the same cluster ended. Both sides see the messages."""
     store = draft.store
     name, regions = ticket.region, store.table(Region)
@@ -226,7 +226,7 @@ def _make_room(draft: Draft, own_name: str, ticket: Ticket) -> None:
     if regions.unique("name", name) not in (None, same):
         advice = f"choose another name with --name, or run `fairway region rm {name}` in {own_name}"
         raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
-    _check_room(store)
+    _check_peer_limit(store)
     if same is not None:
         draft.delete(same)
     names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
@@ -236,6 +236,6 @@ def _make_room(draft: Draft, own_name: str, ticket: Ticket) -> None:
         draft.delete(former)
 
 
-def _check_room(store: Store) -> None:
+def _check_peer_limit(store: Store) -> None:
     if len(store.table(Region)) >= PEERS_MAX:
         raise Refused(f"a region can have at most {PEERS_MAX} peers", Kind.EXHAUSTED)

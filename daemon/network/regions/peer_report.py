@@ -26,7 +26,7 @@ def digest_of(report: RegionReport) -> bytes:
     return hashlib.sha256(report.SerializeToString(deterministic=True)).digest()
 
 
-def accepted(region: Region, report: RegionReport) -> RegionReport:
+def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
     """Returns the report without entries that this build cannot use. Keeps fields of later builds. Raises Refused."""
     name = region.meta.name
     if report.ByteSize() > REPORT_BYTES_MAX:
@@ -46,7 +46,7 @@ def accepted(region: Region, report: RegionReport) -> RegionReport:
     return kept
 
 
-def emptied(report: RegionReport) -> RegionReport:
+def minimal_report(report: RegionReport) -> RegionReport:
     """Returns only what is needed to contact a peer again, for one that has removed this region."""
     return RegionReport(name=report.name, cluster_id=report.cluster_id, ca_pem=report.ca_pem, voters=report.voters)
 

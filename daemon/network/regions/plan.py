@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 
 from daemon.network.regions.pairing import with_report
-from daemon.network.regions.peer_report import emptied
+from daemon.network.regions.peer_report import minimal_report
 from daemon.node.errors import Kind, Refused
 from proto.regions_api_pb2 import ExchangeReportsReply
 from proto.regions_pb2 import Region
@@ -35,7 +35,7 @@ def after_failure(region: Region, failure: Refused, failing_s: float, now_unix_m
     if failure.kind is Kind.DENIED:
         _set_state(after, Region.STATE_REFUSING, failure.message, now_unix_ms)
         if region.HasField("report"):
-            after.report.CopyFrom(emptied(region.report))
+            after.report.CopyFrom(minimal_report(region.report))
             after.report_sha256 = b""
     elif region.state == Region.STATE_ANSWERING and failing_s >= SILENT_AFTER_S:
         _set_state(after, Region.STATE_SILENT, failure.message, now_unix_ms)

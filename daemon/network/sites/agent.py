@@ -48,7 +48,7 @@ class TunnelAgent:
         self._basis: object = None  # the inputs of the last plan, other than the nodes
         self._peers: Keyed[SitePeer] = Keyed(PEER_KEY)
         self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by tunnel address: deadline and peer
-        self._far: set[str] = set()
+        self._tunnelled: set[str] = set()
         self._saved: SiteRoster | None = None
         self._check_at_s = 0.0
         self._busy = trio.Lock()
@@ -57,13 +57,13 @@ class TunnelAgent:
         """Reconciles until cancelled; the device stays. Signals started once cross-site traffic cannot leak."""
         try:
             changed = self.paths.changed.next
-            await self._pass()
+            await self._reconcile()
             task_status.started()
             while True:
                 with trio.move_on_at(self._check_at_s if self._tunnel is not None else math.inf):
                     await changed.wait()
                 changed = self.paths.changed.next
-                if rerouted := await self._pass():
+                if rerouted := await self._reconcile():
                     await self.rerouted(rerouted)
         finally:
             if self._tunnel is not None:
@@ -84,13 +84,13 @@ class TunnelAgent:
             finally:
                 tunnel.close()
 
-    async def _pass(self) -> set[str]:
+    async def _reconcile(self) -> set[str]:
         async with self._busy:
             own, sites = self.paths.own, self.paths.sites
             if sites is None and self._basis is None:
                 return set()
             if sites is None:
-                rerouted, self._far, self._basis, self._peers = self._far, set(), None, Keyed(PEER_KEY)
+                rerouted, self._tunnelled, self._basis, self._peers = self._tunnelled, set(), None, Keyed(PEER_KEY)
                 self._nodes, self._leaving = Follower(node_key), {}
                 await self._remove()
             elif own is None:  # it was removed: until its tasks have stopped, nothing of theirs may leave in the clear
@@ -116,9 +116,9 @@ class TunnelAgent:
             node = after or before
             assert node is not None
             far = after is not None and self.paths.path_to(after) is not Path.DIRECT
-            if far != (node.meta.id in self._far) and after is not None and (anew or before is not None):
+            if far != (node.meta.id in self._tunnelled) and after is not None and (anew or before is not None):
                 rerouted.add(node.meta.id)
-            (self._far.add if far else self._far.discard)(node.meta.id)
+            (self._tunnelled.add if far else self._tunnelled.discard)(node.meta.id)
             address = site_address(node)
             if after is not None and (peer := peer_of(own, after, relay_id)) is not None:
                 put.append(peer)

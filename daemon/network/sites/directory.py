@@ -73,7 +73,7 @@ class Paths:
     def follow(self) -> None:
         """Updates the paths after a change of the view."""
         view = self._view
-        cluster, told = view.cluster, view.told_since(self._position, "node")
+        cluster, told = view.cluster, view.changed_since(self._position, "node")
         if cluster is None or view.position == self._position:
             return
         self._position = view.position

@@ -117,14 +117,14 @@ def _runtimes(values: tuple[str, ...]) -> str | None:
     return next((problem for name in values if (problem := runtime_problem(name))), None)
 
 
-def labels_in(texts: tuple[str, ...]) -> dict[str, str]:
+def parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
     """Parses NAME=VALUE strings into labels."""
     return {name: value for name, _, value in (text.partition("=") for text in texts)}
 
 
 def _own_labels(texts: tuple[str, ...]) -> str | None:
     wrong = next((text for text in texts if "=" not in text), None)
-    return own_labels_error(labels_in(texts)) if wrong is None else f"{wrong!r} is not NAME=VALUE"
+    return own_labels_error(parse_labels(texts)) if wrong is None else f"{wrong!r} is not NAME=VALUE"
 
 
 def _pools(pools: tuple[Any, ...]) -> str | None:

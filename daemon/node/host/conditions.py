@@ -20,7 +20,7 @@ POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
 REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/node/host/updates.py
 
 # Conditions that block new tasks, each with a description and a remedy.
-BARRING = {
+BLOCKING = {
     MEMORY: (
         "hardly any memory to spare",
         "have tasks on {host} use less memory, or move some away with `fairway node drain {host}`",
@@ -36,7 +36,7 @@ BARRING = {
     CLOCK: ("a clock that is wrong", "have chrony or systemd-timesyncd set the clock of {host}"),
 }
 # Conditions that also call for moving running tasks away.
-LEAVING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD})
+EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD})
 
 MEMORY_FRACTION, MEMORY_FRACTION_ENDS = 0.04, 0.07  # available
 MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # PSI "full", over a minute
@@ -135,11 +135,11 @@ def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list
     return [NodeCondition(kind=CLOCK, message=f"the clock is seconds or more {words} the leader's")]
 
 
-def barring(node: Node) -> list[str]:
+def blocking_conditions(node: Node) -> list[str]:
     """Returns the kinds of the node's conditions that block new tasks."""
-    return [each.kind for each in node.conditions if each.kind in BARRING]
+    return [each.kind for each in node.conditions if each.kind in BLOCKING]
 
 
-def left_since_unix_ms(node: Node) -> int | None:
+def evicting_since_unix_ms(node: Node) -> int | None:
     """Returns since when the node has had a condition that calls for moving its tasks away, or None."""
-    return min((each.since_unix_ms for each in node.conditions if each.kind in LEAVING), default=None)
+    return min((each.since_unix_ms for each in node.conditions if each.kind in EVICTING), default=None)

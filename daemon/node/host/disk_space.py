@@ -10,7 +10,7 @@ FULL_BYTES = 8 << 20
 UNPACKED_TIMES = 2  # an image takes about its size again when it is unpacked
 
 
-class Room:
+class ImageSpace:
     """Allows prefetching every image of the cluster as long as that does not fill the disk."""
 
     def __init__(
@@ -30,7 +30,7 @@ class Room:
                 status = self._statvfs(folder)
             except OSError:
                 continue
-            used, whole = used_and_whole_bytes(status)
+            used, whole = used_and_total_bytes(status)
             if 100 * (used + UNPACKED_TIMES * size_bytes) > percent * whole:
                 return False
         return True
@@ -41,7 +41,7 @@ def is_full(status: os.statvfs_result) -> bool:
     return status.f_blocks > 0 and status.f_bfree * status.f_frsize < FULL_BYTES
 
 
-def used_and_whole_bytes(status: os.statvfs_result) -> tuple[int, int]:
+def used_and_total_bytes(status: os.statvfs_result) -> tuple[int, int]:
     """Returns used and total bytes as df(1) counts them: the total is used plus free for unprivileged users."""
     used = (status.f_blocks - status.f_bfree) * status.f_frsize
     return used, used + status.f_bavail * status.f_frsize

@@ -19,7 +19,7 @@ import trio
 
 from daemon.node.config.sections import Config
 from daemon.node.host.conditions import Readings
-from daemon.node.host.vulnerabilities import known_holes
+from daemon.node.host.vulnerabilities import known_vulnerabilities
 from net.probes import attempts as path_attempts
 from proto.doctor_pb2 import Finding
 
@@ -33,7 +33,7 @@ _TIME_ERROR = 5
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # reported as disk pressure instead
 
 
-def disk_places(config: Config) -> list[tuple[Path, str]]:
+def disk_folders(config: Config) -> list[tuple[Path, str]]:
     """Returns the folders that fairwayd and containerd write to, each with its purpose."""
     return [
         (config.host.state_folder, "state"),
@@ -69,13 +69,13 @@ def containerd_error(config: Config) -> str:
     return ""
 
 
-def runtime_holes() -> list[Finding]:
+def runtime_vulnerabilities() -> list[Finding]:
     """Returns the known vulnerabilities of the installed runc and containerd."""
     found = []
     for program in ("runc", "containerd"):
         path = shutil.which(program)
         if path is not None:
-            found += known_holes(program, _version_of(path, Path(path).stat().st_mtime_ns))
+            found += known_vulnerabilities(program, _version_of(path, Path(path).stat().st_mtime_ns))
     return found
 
 

@@ -21,10 +21,10 @@ class HostListeners:
         self._group = f"{cgroup_parent.rstrip('/')}/"
         self._owners: dict[int, Owner] = {}
 
-    def look(self) -> frozenset[Listener]:
+    def scan(self) -> frozenset[Listener]:
         """Returns the sockets that are listening now."""
         ports = HostPorts()
-        ports.look()
+        ports.scan()
         return ports.listeners
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:

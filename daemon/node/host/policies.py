@@ -31,7 +31,7 @@ def policy_of_service(policy: objects.ServicePolicy, service_id: str, tenant: st
     )
 
 
-def as_applied(service: objects.Service) -> objects.Policy:
+def as_standalone(service: objects.Service) -> objects.Policy:
     """Returns a service's policy as a standalone policy. `service` must have one."""
     own = service.spec.policy
     found = objects.Policy(

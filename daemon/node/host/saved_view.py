@@ -23,7 +23,7 @@ from proto.process import durable
 
 logger = logging.getLogger(__name__)
 
-WHOLE_FILE, JOURNAL_FILE = FILES = ("host-state.pb", "host-state.journal")
+SNAPSHOT_FILE, JOURNAL_FILE = FILES = ("host-state.pb", "host-state.journal")
 SMALL_BYTES_MAX = 256 << 10
 # Record header: the length, and a CRC-32 seeded with the snapshot's, which ties the record to that snapshot.
 _RECORD = struct.Struct(">II")
@@ -31,15 +31,15 @@ _RECORD = struct.Struct(">II")
 
 class SavedView:
     def __init__(self, folder: Path) -> None:
-        self._whole, self._journal = folder / WHOLE_FILE, folder / JOURNAL_FILE
+        self._snapshot, self._journal = folder / SNAPSHOT_FILE, folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
-        self._room_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
+        self._journal_free_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
         self._unsaved: list[bytes] = []
 
     def note(self, state: HostState) -> None:
         """Queues `state` for the next save. Call it with each state that the view applies."""
-        self._room_bytes -= self._room_bytes if state.complete else _RECORD.size + state.ByteSize()
-        if self._room_bytes > 0:
+        self._journal_free_bytes -= self._journal_free_bytes if state.complete else _RECORD.size + state.ByteSize()
+        if self._journal_free_bytes > 0:
             self._unsaved.append(state.SerializeToString())
 
     async def save(self, view: HostView) -> None:
@@ -48,18 +48,18 @@ class SavedView:
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
         changes, self._unsaved = self._unsaved, []
         try:
-            if self._room_bytes > 0:
+            if self._journal_free_bytes > 0:
                 await trio.to_thread.run_sync(self._append, changes)
             else:
                 whole = view.to_state().SerializeToString()
-                self._room_bytes = len(whole) if len(whole) > SMALL_BYTES_MAX else 0
+                self._journal_free_bytes = len(whole) if len(whole) > SMALL_BYTES_MAX else 0
                 await trio.to_thread.run_sync(self._replace, whole)
         except BaseException:
-            self._room_bytes = 0
+            self._journal_free_bytes = 0
             raise
 
     def _replace(self, whole: bytes) -> None:
-        durable.write(self._whole, whole)
+        durable.write(self._snapshot, whole)
         self._checksum = zlib.crc32(whole)
         self._journal.unlink(missing_ok=True)
 
@@ -76,13 +76,13 @@ class SavedView:
     def load(self) -> list[HostState]:
         """Returns the snapshot followed by its changes, or nothing if they cannot be read. Blocks."""
         try:
-            whole = self._whole.read_bytes()
+            whole = self._snapshot.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
             return [HostState.FromString(each) for each in (whole, *_changes(journal, zlib.crc32(whole)))]
         except FileNotFoundError:
             return []
         except (DecodeError, OSError) as error:
-            logger.warning("the saved state %s is of no use (%s); waiting for the leader's", self._whole, error)
+            logger.warning("the saved state %s is of no use (%s); waiting for the leader's", self._snapshot, error)
             return []
 
 

@@ -9,7 +9,7 @@ from raft.status import RaftStatus
 
 EMPTY = "it has none of the cluster's state"
 _RESTORE = "run `fairway restore BACKUP --passphrase-file FILE` here, which keeps its volumes"
-_BEGIN_ANEW = "run `fairway leave --force` and `fairway init`, and deploy again: that says how to get the volumes back"
+_START_OVER = "run `fairway leave --force` and `fairway init`, and deploy again: that says how to get the volumes back"
 
 
 def consensus_problem(status: RaftStatus, has_leader: bool) -> str:
@@ -28,7 +28,7 @@ def state_advice(status: RaftStatus, identity: Identity, view: HostView) -> str:
             f"voters have lost their state, run `fairway recover` on one that has not. If all have, {_RESTORE}"
         )
     rest = "`fairway recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
-    return f"no other voter has the state: {_RESTORE}. Without a backup, {rest}{_BEGIN_ANEW}"
+    return f"no other voter has the state: {_RESTORE}. Without a backup, {rest}{_START_OVER}"
 
 
 def with_advice(problem: str, advice: str) -> str:
@@ -38,7 +38,7 @@ def with_advice(problem: str, advice: str) -> str:
 def identity_advice(name: str, voter_address: str, was_alone: bool) -> str:
     """Returns how to recover a lost identity. `voter_address` is another voter's, if one is known."""
     if was_alone:
-        return f"it was the only voter: {_RESTORE}. Without a backup, {_BEGIN_ANEW}"
+        return f"it was the only voter: {_RESTORE}. Without a backup, {_START_OVER}"
     return (
         f"to get back its node and its volumes, run `fairway token create --replace {name} -q` on a voter, and then "
         f"`fairway join {voter_address or 'ADDRESS'} --token TOKEN` here. If no voter is left, {_RESTORE}. To give up "

@@ -23,7 +23,7 @@ from daemon.node.host.description import describe_host
 from daemon.node.host.facts import Disk
 from daemon.node.host.listeners import HostListeners
 from daemon.node.host.other_programs import OtherPrograms
-from daemon.node.process.systemd import host_shuts_down
+from daemon.node.process.systemd import is_shutting_down
 from net import features as network_features
 from net.neighbours.filters import other_filters
 from net.neighbours.firewalls import in_the_way
@@ -109,7 +109,7 @@ class System:
         await wait_addresses_changed(self._prefix, known)
 
     async def shuts_down(self) -> bool:
-        return await host_shuts_down()
+        return await is_shutting_down()
 
     # ---- ports ---------------------------------------------------------------------------------------
 
@@ -138,7 +138,7 @@ class System:
     def disks(self, pool: str = "") -> list[Disk]:
         """Returns the disks of `pool`, or by default the disks that every host has."""
         places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
-        return facts.disks(places if pool else facts.disk_places(self._config))
+        return facts.disks(places if pool else facts.disk_folders(self._config))
 
     def usage(self, disks: bool = True) -> Usage:
         """Returns the host's resource usage. It cannot hang if `disks` is False."""
@@ -165,7 +165,7 @@ class System:
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
             restic_missing=shutil.which("restic") is None,
-            vulnerabilities=facts.runtime_holes(),
+            vulnerabilities=facts.runtime_vulnerabilities(),
         )
 
     def containerd_error(self) -> str:

@@ -12,7 +12,7 @@ from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
 from storage.volumes import LocalVolume
 
-TOLD_KEYS_MAX = 8_192
+CHANGED_KEYS_MAX = 8_192
 
 
 class HostView:
@@ -24,13 +24,13 @@ class HostView:
         self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
         self.digests: dict[str, int] = {}  # of its parts, for the next session (state_parts.py)
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
-        self.position = 0  # for `told_since`
-        self._told: deque[str] = deque(maxlen=TOLD_KEYS_MAX)  # changed keys, the latest last
+        self.position = 0  # for `changed_since`
+        self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
         self._is_ready: Callable[[Endpoint], bool] | None = None
-        self._as_told: dict[str, HostItem] = {}  # the leader's version of each overridden endpoint, by key
+        self._uncorrected: dict[str, HostItem] = {}  # the leader's version of each overridden endpoint, by key
 
     def apply(self, state: HostState) -> set[str]:
         """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
@@ -52,20 +52,20 @@ class HostView:
         """
         self._is_ready, changed = is_ready, set()
         endpoints = self._items.get("endpoint", {})
-        for key in list(endpoints if is_ready is not None else self._as_told):
-            told = self._as_told.get(key, endpoints[key])
+        for key in list(endpoints if is_ready is not None else self._uncorrected):
+            told = self._uncorrected.get(key, endpoints[key])
             ready = is_ready(told.endpoint) if is_ready is not None else told.endpoint.ready
             if ready == endpoints[key].endpoint.ready:
                 continue
             changed.add(key)
             if ready == told.endpoint.ready:
-                endpoints[key] = self._as_told.pop(key)
+                endpoints[key] = self._uncorrected.pop(key)
             else:
-                self._as_told[key], endpoints[key] = told, HostItem(key=key, endpoint=told.endpoint)
+                self._uncorrected[key], endpoints[key] = told, HostItem(key=key, endpoint=told.endpoint)
                 endpoints[key].endpoint.ready = ready
         if changed:
             self._versions["endpoint"] = self.version("endpoint") + 1
-            self._note_told(changed)
+            self._note_changed(changed)
         return bool(changed)
 
     def _apply(self, state: HostState) -> set[str]:
@@ -86,22 +86,22 @@ class HostView:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
         self._note_withdrawn(None if state.complete else told)
-        self._note_told(None if state.complete else told)
+        self._note_changed(None if state.complete else told)
         return touched
 
-    def _note_told(self, told: set[str] | None) -> None:
+    def _note_changed(self, told: set[str] | None) -> None:
         if told is None:
             self.position += 1
-            self._told.clear()
+            self._changed_keys.clear()
         else:
             self.position += len(told)
-            self._told.extend(sorted(told))
+            self._changed_keys.extend(sorted(told))
 
-    def told_since(self, position: int, kind: str) -> list[str] | None:
+    def changed_since(self, position: int, kind: str) -> list[str] | None:
         """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
-        if self.position - position > len(self._told):
+        if self.position - position > len(self._changed_keys):
             return None
-        latest, prefix = islice(reversed(self._told), self.position - position), f"{kind}/"
+        latest, prefix = islice(reversed(self._changed_keys), self.position - position), f"{kind}/"
         return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
@@ -237,7 +237,7 @@ class HostView:
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""
-        put = (self._as_told.get(key, item) for items in self._items.values() for key, item in items.items())
+        put = (self._uncorrected.get(key, item) for items in self._items.values() for key, item in items.items())
         return HostState(
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )

@@ -12,7 +12,7 @@ _DEBIAN = re.compile(r"(\d+\.\d+\.\d+)\S*\+deb\d+u(\d+)")
 
 
 @dataclass(frozen=True)
-class _Hole:
+class _Vulnerability:
     program: str
     what: str
     names: str
@@ -20,15 +20,15 @@ class _Hole:
     debian: tuple[tuple[str, int], ...] = ()  # for each Debian: the release that it keeps, and the update with the fix
 
 
-_HOLES = (
-    _Hole(
+_VULNERABILITIES = (
+    _Vulnerability(
         "runc",
         "lets a container write to files of its host",
         "CVE-2025-31133, CVE-2025-52565, CVE-2025-52881",
         ((1, 2, 8), (1, 3, 3), (1, 4, 0)),
     ),
-    _Hole("runc", "lets a container reach its host's files", "CVE-2024-21626", ((1, 1, 12),), (("1.1.5", 1),)),
-    _Hole(
+    _Vulnerability("runc", "lets a container reach its host's files", "CVE-2024-21626", ((1, 1, 12),), (("1.1.5", 1),)),
+    _Vulnerability(
         "containerd",
         "lets every user of the host read what its tasks were started with",
         "CVE-2024-25621",
@@ -38,13 +38,13 @@ _HOLES = (
 )
 
 
-def known_holes(program: str, said: str) -> list[Finding]:
+def known_vulnerabilities(program: str, said: str) -> list[Finding]:
     """Returns findings for the version in `said`, the output of `program --version`; none if it has no version."""
     match = _VERSION.search(said)
     if match is None:
         return []
     version = (int(match[1]), int(match[2]), int(match[3]))
-    open_ones = [hole for hole in _HOLES if hole.program == program and not _fixed(hole, version, said)]
+    open_ones = [hole for hole in _VULNERABILITIES if hole.program == program and not _fixed(hole, version, said)]
     if not open_ones:
         return []
     what = "; ".join(f"it {hole.what} ({hole.names})" for hole in open_ones)
@@ -62,7 +62,7 @@ def known_holes(program: str, said: str) -> list[Finding]:
     ]
 
 
-def _fixed(hole: _Hole, version: tuple[int, int, int], said: str) -> bool:
+def _fixed(hole: _Vulnerability, version: tuple[int, int, int], said: str) -> bool:
     for release, update in hole.debian:
         if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(said)):
             return True

@@ -19,7 +19,7 @@ CANDIDATES = (
 )
 
 
-class Reached(Protocol):
+class RoutedNetwork(Protocol):
     """Describes a network that a host has a route to, and the route's interface."""
 
     @property
@@ -28,7 +28,7 @@ class Reached(Protocol):
     def device(self) -> str: ...
 
 
-def free_pools(host_pool: str, vip_pool: str, reached: Collection[Reached], address: str) -> tuple[str, str]:
+def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork], address: str) -> tuple[str, str]:
     """Returns (host pool, VIP pool), filling in each empty one with the first free candidate.
 
     A candidate is free if it overlaps no route of the host and not its address. Raises Refused if none is.
@@ -48,26 +48,28 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[Reached], addr
     )
 
 
-def cut_off(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
+def cut_off(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network inside a pool, which the host could no longer reach."""
-    for each, pool in _meeting(pools, reached):
+    for each, pool in _overlapping(pools, reached):
         if IPv4Network(each.cidr).subnet_of(pool):
             yield each, str(pool)
 
 
-def partly_hidden(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, str]]:
+def partly_hidden(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
-    for each, pool in _meeting(pools, reached):
+    for each, pool in _overlapping(pools, reached):
         if not IPv4Network(each.cidr).subnet_of(pool):
             yield each, str(pool)
 
 
-def network_text(network: Reached) -> str:
+def network_text(network: RoutedNetwork) -> str:
     """Formats a network as in "10.1.0.0/16 (eth1)"."""
     return f"{network.cidr} ({network.device})" if network.device else network.cidr
 
 
-def _meeting(pools: Collection[str], reached: Collection[Reached]) -> Iterator[tuple[Reached, IPv4Network]]:
+def _overlapping(
+    pools: Collection[str], reached: Collection[RoutedNetwork]
+) -> Iterator[tuple[RoutedNetwork, IPv4Network]]:
     known = [IPv4Network(pool) for pool in pools if pool]
     for each in reached:
         network = IPv4Network(each.cidr)

@@ -14,7 +14,7 @@ FINGERPRINT_BYTES = 32
 _FINGERPRINT_LABEL = b"fairway/secret-fingerprint"
 
 
-def prepared(
+def prepare_file(
     kind: objects.FileKind.ValueType,
     tenant: str,
     name: str,

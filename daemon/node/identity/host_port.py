@@ -8,7 +8,7 @@ from proto.rules.addresses import place_text, split_place
 from raft.store import Store
 
 
-def parse_place(text: str, default_port: int) -> tuple[str, int]:
+def parse_host_port(text: str, default_port: int) -> tuple[str, int]:
     """Parses host:port like `split_place`, but raises Refused."""
     try:
         return split_place(text, default_port)

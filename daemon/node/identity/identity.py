@@ -84,7 +84,7 @@ class Identity:
         self._require_own(certificate)
         self.certificate = certificate
         self.generation = 0  # counts changes of the certificate and the CAs since the daemon started
-        self._sparing = threading.Lock()  # `remember` runs in a thread
+        self._spare_lock = threading.Lock()  # `remember` runs in a thread
 
     @property
     def cluster_id(self) -> str:
@@ -150,11 +150,11 @@ class Identity:
         """Writes everything; when it returns, the host belongs to the cluster. Raises OSError."""
         self.write_keys()
         self._write_membership(self.membership)
-        self.keep_spare()
+        self.write_spare()
 
-    def keep_spare(self) -> None:
+    def write_spare(self) -> None:
         """Writes the spare copy (spare.py) from memory, since the files may have been damaged after loading."""
-        with self._sparing:
+        with self._spare_lock:
             files = {
                 KEY_FILE: keys.private_key_pem(self.key),
                 CERTIFICATE_FILE: certificates.certificate_pem(self.certificate),
@@ -177,20 +177,20 @@ class Identity:
         durable.write(self.certificate_path, certificate_pem, 0o644)
         self.certificate = certificate
         self.generation += 1
-        self.keep_spare()
+        self.write_spare()
 
     def trust(self, ca_pem: bytes) -> None:
         """Trusts these CAs from the next handshake on, even if the write fails. Raises ValueError, OSError."""
         self.authorities, self.ca_pem = x509.load_pem_x509_certificates(ca_pem), ca_pem
         self.generation += 1
         durable.write(self.folder / CA_FILE, ca_pem, 0o644)
-        self.keep_spare()
+        self.write_spare()
 
     def use_cluster_key(self, cluster_key: bytes) -> None:
         """Switches to this cluster key at once, even if the write fails. Raises OSError."""
         self.cluster_key = cluster_key
         durable.write(self.folder / CLUSTER_KEY_FILE, cluster_key, 0o600)
-        self.keep_spare()
+        self.write_spare()
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:
         """Saves the addresses of up to KNOWN_NODES_MAX voters, and the host's name. Raises OSError."""
@@ -207,7 +207,7 @@ class Identity:
         if changed != current:
             self._write_membership(changed)
             self.membership = changed
-            self.keep_spare()
+            self.write_spare()
 
     def forget(self) -> None:
         """Removes the certificates and keys when the host leaves its cluster, the spare and cluster.json first."""

@@ -28,14 +28,14 @@ def wrap(cluster_key: bytes, node: objects.Node) -> bytes:
     """Returns the value for Node.wrapped_cluster_key. Raises ValueError if the node's public key is not stored."""
     recipient, once = require_p256(serialization.load_der_public_key(node.public_key)), new_private_key()
     point = once.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
-    return point + seal(_agreed(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
+    return point + seal(_shared_key(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
 
 
 def unwrap(node: objects.Node, key: PrivateKey) -> bytes:
     """Decrypts the node's wrapped cluster key. Raises ValueError."""
     point, sealed = node.wrapped_cluster_key[:_POINT_BYTES], node.wrapped_cluster_key[_POINT_BYTES:]
     sender = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
-    return unseal(_agreed(key, sender, point), sealed, f"{_CONTEXT}/{node.meta.id}")
+    return unseal(_shared_key(key, sender, point), sealed, f"{_CONTEXT}/{node.meta.id}")
 
 
 def cluster_key_for(store: Store, identity: Identity) -> bytes:
@@ -46,5 +46,5 @@ def cluster_key_for(store: Store, identity: Identity) -> bytes:
     return required_key(identity.cluster_key)
 
 
-def _agreed(own: PrivateKey, other: PublicKey, point: bytes) -> bytes:
+def _shared_key(own: PrivateKey, other: PublicKey, point: bytes) -> bytes:
     return HKDF(hashes.SHA256(), KEY_BYTES, point, _CONTEXT.encode()).derive(own.exchange(ec.ECDH(), other))

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from itertools import combinations
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.identity.address_pools import HOST_POOL, Reached, cut_off, free_pools, network_text
+from daemon.node.identity.address_pools import HOST_POOL, RoutedNetwork, cut_off, free_pools, network_text
 from proto import objects_pb2 as objects
 from proto.rules.addresses import IpNetwork, parse_network
 from proto.rules.paths import INNER_POOL
@@ -29,7 +29,7 @@ Network = ipaddress.IPv4Network
 
 
 def complete(
-    chosen: objects.NetworkSettings, host_address: str, cluster_id: str, reached: Collection[Reached] = ()
+    chosen: objects.NetworkSettings, host_address: str, cluster_id: str, reached: Collection[RoutedNetwork] = ()
 ) -> objects.NetworkSettings:
     """Returns `chosen` with defaults for its empty fields. The IPv6 prefix "none" becomes empty.
 
@@ -37,7 +37,7 @@ def complete(
     """
     host_pool = read_pool("host pool", chosen.host_pool) if chosen.host_pool else None
     vip_pool = read_pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
-    check_reached([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
+    check_routes([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
     free_host_pool, free_vip_pool = free_pools(str(host_pool or ""), str(vip_pool or ""), reached, host_address)
     host_pool, vip_pool = Network(free_host_pool), Network(free_vip_pool)
     settings = objects.NetworkSettings(
@@ -82,7 +82,7 @@ def check_outside_pools(settings: objects.NetworkSettings, address: str) -> None
             )
 
 
-def check_reached(pools: Collection[str], reached: Collection[Reached], what: str) -> None:
+def check_routes(pools: Collection[str], reached: Collection[RoutedNetwork], what: str) -> None:
     """Raises Refused where a pool would cut a host off from a network that it reaches."""
     for network, pool in cut_off(pools, reached):
         raise Refused(

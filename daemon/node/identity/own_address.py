@@ -27,7 +27,7 @@ def own_address(sockets: Sockets) -> str:
     )
 
 
-def present_address(sockets: Sockets, configured: str, joined: str, others: Iterable[str] = ()) -> str:
+def current_address(sockets: Sockets, configured: str, joined: str, others: Iterable[str] = ()) -> str:
     """Returns this host's current address.
 
     It prefers `configured`, then `joined` while the host still has it, then the source address towards `others` (the

@@ -43,7 +43,7 @@ def load_repaired(folder: Path) -> Identity | None:
         return None
     if not _has_whole_keys(identity):
         raise IdentityBroken(f"the identity in {folder} is damaged: {CLUSTER_KEY_FILE} has the wrong size")
-    identity.keep_spare()
+    identity.write_spare()
     return identity
 
 

@@ -11,7 +11,7 @@ from cryptography import x509
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import certificates
 from daemon.node.join_port.frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
-from daemon.node.rpc.errors import removal
+from daemon.node.rpc.errors import removed_refusal
 from proto import host_pb2
 from proto.formats.authorities import issuer_among, verified
 from proto.process.sockets import Sockets
@@ -56,7 +56,7 @@ async def ask(
             request.address = str(stream.socket.getsockname()[0])
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
-                secure, greeting = await _greeted(stream, place, known, now_unix_ms)
+                secure, greeting = await _handshake(stream, place, known, now_unix_ms)
                 if not wanted(greeting):
                     return host_pb2.JoinReply(), greeting
                 await send_frame(secure, request)
@@ -70,14 +70,14 @@ async def ask(
                 Kind.UNAVAILABLE,
             ) from error
     if reply.removed:
-        raise removal()
+        raise removed_refusal()
     if reply.error:
         refusal = NoLeaderYet if reply.try_again else Refused
         raise refusal(f"the cluster did not let this host in: {reply.error}", Kind.NOT_POSSIBLE)
     return reply, greeting
 
 
-async def _greeted(
+async def _handshake(
     stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int
 ) -> tuple[trio.SSLStream[trio.SocketStream], host_pb2.JoinGreeting]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -23,7 +23,7 @@ class JoinLimits:
     wrong_token_addresses_max: int = 1024  # remembered
 
 
-class Tally:
+class AttemptLimiter:
     """Limits attempts per key in fixed windows. Pure: the time is an argument."""
 
     def __init__(self, count_max: int, window_ms: int, keys_max: int) -> None:

@@ -12,7 +12,7 @@ from daemon.node.errors import Kind, Refused
 LOCK_NAME = "fairwayd.lock"
 
 
-def only_daemon(run_folder: Path) -> TextIO:
+def lock_instance(run_folder: Path) -> TextIO:
     """Takes a lock that the kernel releases however this process ends. Keep the returned file open.
 
     Raises Refused (NOT_POSSIBLE) if another daemon uses this run folder, or the folder is unusable.

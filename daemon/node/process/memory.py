@@ -12,13 +12,13 @@ HEAPS_MAX = 2
 _M_ARENA_MAX = -8  # malloc.h
 
 
-def share_heaps() -> None:
+def limit_arenas() -> None:
     """Limits malloc arenas, so that threads reuse each other's freed memory. Call it before threads start."""
     if (configure := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         configure(_M_ARENA_MAX, HEAPS_MAX)
 
 
-async def give_back() -> None:
+async def trim_periodically() -> None:
     """Trims the heap periodically until cancelled. Returns at once if the C library has no malloc_trim(3)."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is None:

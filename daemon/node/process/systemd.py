@@ -41,7 +41,7 @@ def booted() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-async def host_shuts_down() -> bool:
+async def is_shutting_down() -> bool:
     """Returns whether systemd reports that the host is shutting down, or False if unknown."""
     if booted():
         with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
@@ -92,7 +92,7 @@ def _inherited() -> dict[str, int]:
     return found
 
 
-def detaching(unit: str, *properties: str) -> list[str]:
+def detach_prefix(unit: str, *properties: str) -> list[str]:
     """Returns the prefix for a command that must outlive the daemon. Under systemd it becomes its own unit."""
     if "INVOCATION_ID" in os.environ and Path("/run/systemd/system").is_dir():
         settings = [f"--property={each}" for each in properties]

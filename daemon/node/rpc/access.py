@@ -23,7 +23,7 @@ from daemon.node.rpc.caller import (
     origin_of,
     require_node,
 )
-from daemon.node.rpc.errors import abort, removal
+from daemon.node.rpc.errors import abort, removed_refusal
 from daemon.node.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
@@ -38,7 +38,7 @@ _FOR = {
 
 
 @dataclass(frozen=True)
-class Standing:
+class AccessContext:
     """Holds what a host needs to know about its cluster to authorize a call."""
 
     cluster_id: str | None  # None: it belongs to none, and only root on the host can call it
@@ -49,7 +49,7 @@ class Standing:
     refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
 
 
-def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Standing) -> Caller:
+def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: AccessContext) -> Caller:
     """Returns the caller on whose behalf the method runs. Raises Refused (DENIED) if its rule does not list them."""
     callers = rule_of(path).callers
     caller = caller_of(context, standing.cluster_id)
@@ -59,7 +59,9 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
     who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
         origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
-        return _with_regions(Caller(_passed_on(caller, actor), tenant, origin, open_calls=caller.open_calls), context)
+        return _with_regions(
+            Caller(_forwarded_peer(caller, actor), tenant, origin, open_calls=caller.open_calls), context
+        )
     if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
         standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
     if who & callers:
@@ -67,7 +69,7 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
         return _with_regions(caller, context) if who & OPERATORS else caller
     if who is NOBODY:
         if standing.leads:  # the others may be behind
-            raise removal()
+            raise removed_refusal()
         raise Refused(f"{caller.actor} is not a host that is known here", Kind.DENIED)
     if who is Who.ROOT_OF_WORKER:
         raise Refused(
@@ -75,10 +77,12 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
             "(`fairway context ls`) or run the command on a voter",
             Kind.DENIED,
         )
-    raise Refused(f"{caller.actor} is {_WORDS[who]}; {_FOR.get(callers, f'nobody may call {path}')}", Kind.DENIED)
+    raise Refused(
+        f"{caller.actor} is {_CALLER_NAMES[who]}; {_FOR.get(callers, f'nobody may call {path}')}", Kind.DENIED
+    )
 
 
-_WORDS = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host", Who.WORKER: "a worker"}
+_CALLER_NAMES = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host", Who.WORKER: "a worker"}
 
 
 def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -> Caller:
@@ -87,7 +91,7 @@ def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -
     return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
 
 
-def _who(caller: Caller, standing: Standing) -> Who:
+def _who(caller: Caller, standing: AccessContext) -> Who:
     if caller.peer is None:
         return Who.ROOT if standing.votes else Who.ROOT_OF_WORKER
     if caller.peer.kind is not PeerKind.NODE:
@@ -98,12 +102,12 @@ def _who(caller: Caller, standing: Standing) -> Who:
     return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
 
 
-def _name(voter: Caller, standing: Standing) -> str:
+def _name(voter: Caller, standing: AccessContext) -> str:
     node = standing.node(require_node(voter))
     return node.meta.name if node is not None else ""
 
 
-def _passed_on(voter: Caller, actor: str) -> PeerIdentity | None:
+def _forwarded_peer(voter: Caller, actor: str) -> PeerIdentity | None:
     kind, _, name = actor.partition("/")
     if kind in (PeerKind.OPERATOR.value, PeerKind.ACCOUNT.value) and name:
         return PeerIdentity(PeerKind(kind), name)
@@ -123,7 +127,7 @@ def admitted_caller() -> Caller:
 class Gate(grpc.aio.ServerInterceptor):
     """Authorizes every call to a server, including calls to gRPC's own services."""
 
-    def __init__(self, standing: Callable[[], Standing]) -> None:
+    def __init__(self, standing: Callable[[], AccessContext]) -> None:
         """`standing` may raise Refused."""
         self._standing = standing
 

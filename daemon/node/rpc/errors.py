@@ -81,13 +81,13 @@ _REMOVED_TEXT = "this host was removed from the cluster"
 _REMOVED_CODE = "removed"
 
 
-def removal() -> Refused:
+def removed_refusal() -> Refused:
     """Returns the refusal for a host that was removed, which makes that host stop all its tasks."""
     return Refused(_REMOVED_TEXT, Kind.DENIED, _REMOVED_CODE)
 
 
 def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
-    """Returns whether `error` came from `removal`."""
+    """Returns whether `error` came from `removed_refusal`."""
     if isinstance(error, Refused):
         return error.code == _REMOVED_CODE
     code = next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")

@@ -17,11 +17,11 @@ HEARTBEAT_S_MAX = 8  # heartbeats carry load figures, which expire after 10 s
 SILENCE_HEARTBEATS_MAX = 3
 KEY_BYTES = 32
 _SIGNATURE_BYTES = 16
-_PULSE = struct.Struct(">QQQ")  # followed by the node id
+_HEARTBEAT = struct.Struct(">QQQ")  # followed by the node id
 _ANSWER = struct.Struct(">QQq")
 
 
-class Pulse(NamedTuple):
+class HeartbeatDatagram(NamedTuple):
     number: int  # rises within a session, so none counts twice
     report_sequence: int  # of the last report that the host has sent
     instruction_count: int  # that the host has received
@@ -41,18 +41,18 @@ def lengthened_heartbeat_ms(host_count: int) -> int:
     return seconds * 1000 if seconds > 1 else 0
 
 
-def write_pulse(key: bytes, node_id: str, pulse: Pulse) -> bytes:
-    return _signed(key, b"pulse", _PULSE.pack(*pulse) + node_id.encode())
+def write_heartbeat(key: bytes, node_id: str, pulse: HeartbeatDatagram) -> bytes:
+    return _signed(key, b"pulse", _HEARTBEAT.pack(*pulse) + node_id.encode())
 
 
 def sender_of(data: bytes) -> str:
-    """Returns the claimed node id, which selects the key. Do not trust it until `read_pulse` succeeds."""
-    return data[_PULSE.size : -_SIGNATURE_BYTES].decode(errors="replace")
+    """Returns the claimed node id, which selects the key. Do not trust it until `read_heartbeat` succeeds."""
+    return data[_HEARTBEAT.size : -_SIGNATURE_BYTES].decode(errors="replace")
 
 
-def read_pulse(key: bytes, data: bytes) -> Pulse | None:
+def read_heartbeat(key: bytes, data: bytes) -> HeartbeatDatagram | None:
     """Decodes a heartbeat datagram, or returns None unless it was signed with `key`."""
-    return Pulse(*_PULSE.unpack_from(data)) if _is_signed(key, b"pulse", data) else None
+    return HeartbeatDatagram(*_HEARTBEAT.unpack_from(data)) if _is_signed(key, b"pulse", data) else None
 
 
 def write_answer(key: bytes, answer: Answer) -> bytes:
@@ -70,4 +70,4 @@ def _signed(key: bytes, kind: bytes, content: bytes) -> bytes:
 
 def _is_signed(key: bytes, kind: bytes, data: bytes) -> bool:
     content = data[:-_SIGNATURE_BYTES]
-    return len(content) >= _PULSE.size and hmac.compare_digest(data, _signed(key, kind, content))
+    return len(content) >= _HEARTBEAT.size and hmac.compare_digest(data, _signed(key, kind, content))

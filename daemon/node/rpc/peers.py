@@ -25,7 +25,7 @@ _CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
-_REPEATED = {
+_RETRY_CONFIG = {
     "name": [{"service": _HOST, "method": name} for name, rule in METHODS[_HOST].items() if not rule.changes],
     "retryPolicy": {
         "maxAttempts": 2,
@@ -51,7 +51,7 @@ OPTIONS: list[tuple[str, int | str]] = [
     # Hosts of a cluster talk to each other directly, whatever the environment says.
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.service_config", json.dumps({"methodConfig": [_REPEATED]})),
+    ("grpc.service_config", json.dumps({"methodConfig": [_RETRY_CONFIG]})),
 ]
 
 
@@ -99,7 +99,7 @@ class Peers:
         return grpc.aio.secure_channel(where, self._credentials(), options=options)
 
     @contextlib.asynccontextmanager
-    async def briefly(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
+    async def temporary_host(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
         """Yields a stub like `host` on a temporary channel, since a cached one costs a connection and pings."""
         channel = self._open(*self._way(node_id, address, port))
         try:

@@ -20,7 +20,7 @@ def host_method(name: str) -> Method:
     return Method(HOST.methods_by_name[name], f"/{HOST.full_name}/{name}")
 
 
-def begun(first: Any, receive: Receive) -> Receive:
+def with_first(first: Any, receive: Receive) -> Receive:
     """Returns a Receive that returns `first` and then the messages of `receive`."""
     waiting = [first]
 

@@ -131,7 +131,7 @@ def _handler(
     streams_out = method.descriptor.server_streaming
 
     async def run(caller: Caller, request: Any, context: Context) -> Any:
-        with caller.open_calls.one_more() if caller.open_calls is not None else contextlib.nullcontext():
+        with caller.open_calls.track_call() if caller.open_calls is not None else contextlib.nullcontext():
             return await _run(method, function, caller, redirect, request, context)
 
     async def serve(request: Any, context: Context) -> Any:

@@ -27,7 +27,7 @@ class OpenCalls:
         self._deadline_s = float("inf")
 
     @contextlib.contextmanager
-    def one_more(self) -> Iterator[None]:
+    def track_call(self) -> Iterator[None]:
         """Tracks the block as one call. Raises Refused if `end_in` cuts it short."""
         with trio.CancelScope(deadline=self._deadline_s) as scope:
             self._scopes.add(scope)

@@ -10,9 +10,9 @@ from pathlib import Path
 import trio
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.host.disk_space import used_and_whole_bytes
+from daemon.node.host.disk_space import used_and_total_bytes
 from daemon.node.rpc.service import Send
-from daemon.operations.chaos.holder import Holding, held
+from daemon.operations.chaos.holder import FaultResources, hold_fault
 from daemon.operations.chaos.plan import check_fault, fill_bytes
 from net.errors import NetworkError
 from net.tasks.partition import partition
@@ -38,24 +38,24 @@ class ChaosAgent:
                 async with self._beginning:
                     process_id = await self._runtime.first_process(request.task_id)
                     holding = await trio.to_thread.run_sync(self._prepare, request, process_id)
-                    await stack.enter_async_context(held(holding, fault.duration_ms))
+                    await stack.enter_async_context(hold_fault(holding, fault.duration_ms))
             except (RuntimeFailure, NetworkError, OSError) as error:
                 raise Refused(f"the fault did not begin: {error}", Kind.NOT_POSSIBLE) from error
             await send(HoldFaultReply())
             with trio.move_on_after(fault.duration_ms / 1000), contextlib.suppress(NotFound):
                 await self._runtime.wait(request.task_id)
 
-    def _prepare(self, request: HoldFaultRequest, process_id: int) -> Holding:
+    def _prepare(self, request: HoldFaultRequest, process_id: int) -> FaultResources:
         groups = self._runtime.groups.holding(request.task_id, process_id)
         if not groups:
             raise Refused("the task has no control group on its host", Kind.NOT_POSSIBLE)
         match request.fault.kind:
             case TaskFault.KIND_PARTITION:
-                return Holding(partition(process_id))
+                return FaultResources(partition(process_id))
             case TaskFault.KIND_CPU:
-                return Holding(workers=request.fault.workers, groups=groups)
+                return FaultResources(workers=request.fault.workers, groups=groups)
             case TaskFault.KIND_DISK:
-                return Holding(*self._filler(process_id, request.fault, request.isolated), groups=groups)
+                return FaultResources(*self._filler(process_id, request.fault, request.isolated), groups=groups)
         raise Refused("a kill is no fault that lasts")
 
     def _filler(self, process_id: int, fault: TaskFault, isolated: bool) -> tuple[int, int]:
@@ -69,7 +69,7 @@ class ChaosAgent:
                 raise Refused(
                     f"{fault.path} is on a disk that other tenants use too; mount a tmpfs there", Kind.NOT_POSSIBLE
                 )
-            used, whole = used_and_whole_bytes(os.fstatvfs(folder))
+            used, whole = used_and_total_bytes(os.fstatvfs(folder))
             size_bytes = fill_bytes(fault, used, whole, None if own else self._disk_percent_max)
             name = f".fairway-chaos-{secrets.token_hex(8)}"  # not every file system has O_TMPFILE
             with creating_as(info.st_uid, info.st_gid):

@@ -38,7 +38,7 @@ class ControlChaos:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
         if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
-            tasks = [call.entering(task) for task in tasks]
+            tasks = [call.require_entry(task) for task in tasks]
         busy.add(service.meta.id)
         try:
             await call.audit(*tasks)
@@ -68,7 +68,7 @@ class _Experiment:
         self._holding = {task.meta.id for task in tasks}
         async with trio.open_nursery() as nursery:
             for task in tasks:
-                nursery.start_soon(self._hit, task)
+                nursery.start_soon(self._inject_fault, task)
             while self._holding and not report.outcome:
                 await self._poll()
             nursery.cancel_scope.cancel()
@@ -110,7 +110,7 @@ class _Experiment:
             return "the service was updated or removed"
         return over_budget(store, service, self._holding) if self._holding else ""
 
-    async def _hit(self, task: objects.Task) -> None:
+    async def _inject_fault(self, task: objects.Task) -> None:
         context, fault, task_id = self._context, self._request.fault, task.meta.id
         node, duration_s = context.node_name(task.node_id), fault.duration_ms / 1000
 

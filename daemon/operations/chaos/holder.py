@@ -35,7 +35,7 @@ read -r _
 
 
 @dataclass(frozen=True)
-class Holding:
+class FaultResources:
     descriptor: int | None = None  # `held` closes the daemon's copy
     fill_bytes: int = 0  # allocated in the descriptor's file
     workers: int = 0
@@ -43,7 +43,7 @@ class Holding:
 
 
 @contextlib.asynccontextmanager
-async def held(holding: Holding, duration_ms: int) -> AsyncIterator[trio.Process]:
+async def hold_fault(holding: FaultResources, duration_ms: int) -> AsyncIterator[trio.Process]:
     """Starts the fault, which ends with the block at the latest. Raises Refused, OSError."""
     assert duration_ms > 0, "timeout(1) takes 0 for no limit"
     passed = () if holding.descriptor is None else (holding.descriptor,)

@@ -6,8 +6,8 @@ import random
 from collections.abc import Collection
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.budget import Standing, budget_text, standing_of
-from daemon.state.companions import owner_name, shares
+from daemon.state.budget import BudgetStatus, budget_status, budget_text
+from daemon.state.companions import is_companion, owner_name
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import serving
@@ -47,27 +47,29 @@ def choose(
     if len(ready) < request.task_count:
         raise Refused(f"too few tasks are ready: {len(ready)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE)
     chosen = chance.sample(ready, request.task_count)
-    problem = _unfit(store, service, request.fault) or over_budget(store, service, {task.meta.id for task in chosen})
+    problem = _why_unsuitable(store, service, request.fault) or over_budget(
+        store, service, {task.meta.id for task in chosen}
+    )
     if isolated_tenant(store, service.meta.tenant) is not None:
-        problem = problem or _unbounded(chosen, request.fault)
+        problem = problem or _why_unbounded(chosen, request.fault)
     if problem:
         raise Refused(problem, Kind.NOT_POSSIBLE)
     return chosen
 
 
-def _unfit(store: Store, service: objects.Service, fault: TaskFault) -> str:
+def _why_unsuitable(store: Store, service: objects.Service, fault: TaskFault) -> str:
     if is_job(service.spec):
         return "experiments are for services that keep running, not for jobs"
     if fault.kind == TaskFault.KIND_PARTITION and service.spec.container.host_network:
         return "it shares its host's network, which would be cut off too"
     others = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    joined = shares(service.spec) or any(owner_name(other.spec) == service.meta.name for other in others)
+    joined = is_companion(service.spec) or any(owner_name(other.spec) == service.meta.name for other in others)
     if joined and fault.kind != TaskFault.KIND_CPU:
         return "it shares namespaces with another service, which could be hit too; only `chaos cpu` is possible"
     return ""
 
 
-def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
+def _why_unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
     """Returns why the fault could affect other tenants: only task limits contain it. A tmpfs counts as memory."""
     for task in tasks:
         if fault.kind == TaskFault.KIND_CPU and not spec_of(task).resources.cpu_limit_millis:
@@ -79,7 +81,7 @@ def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
     return ""
 
 
-def standing_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> Standing:
+def standing_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> BudgetStatus:
     """Returns the service's availability as if these tasks were not ready."""
     tasks = list(store.table(objects.Task).by("service", service.meta.id))
     for index, task in enumerate(tasks):
@@ -87,7 +89,7 @@ def standing_without(store: Store, service: objects.Service, task_ids: Collectio
             tasks[index] = objects.Task()
             tasks[index].CopyFrom(task)
             tasks[index].status.ready = False
-    return standing_of(service, tasks, {node.meta.id: node for node in store.table(objects.Node)})
+    return budget_status(service, tasks, {node.meta.id: node for node in store.table(objects.Node)})
 
 
 def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:

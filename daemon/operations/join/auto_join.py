@@ -15,7 +15,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.host.discovery import Discovery
 from daemon.node.identity import tokens
 from daemon.node.identity.identity import IdentityBroken
-from daemon.operations.join.client import cas_at
+from daemon.operations.join.client import fetch_ca_fingerprints
 from daemon.operations.join.discovery import Finder
 from proto.control_pb2 import JoinClusterRequest
 from proto.process import beat, clock
@@ -31,14 +31,14 @@ REFUSED_PAUSE_S_MAX = 30.0  # well within the join port's limit of wrong tokens
 PROBLEMS_SHOWN_MAX = 3
 REFUSERS_MAX = 64
 TOKEN_FILE_BYTES_MAX = 4096
-_LOOKING = "it is looking for one"
+_SEARCHING = "it is looking for one"
 
 
 class AutoJoin:
     """Retries joining until it succeeds. `problem` says why the host has not joined."""
 
     def __init__(self, config: Config, discovery: Discovery, sockets: Sockets) -> None:
-        self.problem = _LOOKING
+        self.problem = _SEARCHING
         self._config = config
         self._discovery = discovery
         self._sockets = sockets
@@ -71,12 +71,14 @@ class AutoJoin:
 
     async def _attempt(self, token: str, join: Callable[[JoinClusterRequest], Awaitable[None]]) -> None:
         finder, port = Finder(self._config, self._discovery), self._config.join.port
-        place = await finder.find(lambda at: cas_at(at, port, token, clock.unix_ms(), self._sockets), self._refusers)
+        place = await finder.find(
+            lambda at: fetch_ca_fingerprints(at, port, token, clock.unix_ms(), self._sockets), self._refusers
+        )
         if place is None:
             raise Refused(_summary(finder.problems), Kind.UNAVAILABLE)
         self._refusers = [*(each for each in self._refusers if each != place), place][-REFUSERS_MAX:]
         await join(JoinClusterRequest(address=place, token=token))
-        self._refusers, self.problem = [], _LOOKING
+        self._refusers, self.problem = [], _SEARCHING
 
     async def _wait_for_other_token(self, token: str) -> None:
         while (await trio.to_thread.run_sync(self._token))[0] == token:

@@ -11,7 +11,7 @@ from daemon.node.config.checks import unicast_address_error
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import certificates, tokens
-from daemon.node.identity.host_port import parse_place
+from daemon.node.identity.host_port import parse_host_port
 from daemon.node.identity.identity import Identity, KnownNode, Membership, load_or_create_key
 from daemon.node.identity.keys import certificate_request_pem
 from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
@@ -40,7 +40,7 @@ async def join_cluster(
     Raises Refused, leaving only the host's key on disk; IdentityBroken; OSError if the identity cannot be written.
     """
     token = tokens.parse(request.token)
-    host, port = parse_place(request.address, config.join.port)
+    host, port = parse_host_port(request.address, config.join.port)
     message = _request(config, request, description)
     key = load_or_create_key(config.identity_folder)
     message.token_id, message.token_secret = token.token_id, token.secret
@@ -98,10 +98,14 @@ async def renew_by_join_port(
     raise problem
 
 
-async def cas_at(address: str, usual_port: int, token: str, now_unix_ms: int, sockets: Sockets) -> list[bytes]:
+async def fetch_ca_fingerprints(
+    address: str, usual_port: int, token: str, now_unix_ms: int, sockets: Sockets
+) -> list[bytes]:
     """Returns the fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
     known, request = [tokens.parse(token).ca_sha256], host_pb2.JoinRequest()
-    _, greeting = await ask(*parse_place(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False)
+    _, greeting = await ask(
+        *parse_host_port(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False
+    )
     return all_fingerprints(greeting)
 
 

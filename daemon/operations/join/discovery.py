@@ -14,7 +14,7 @@ from daemon.node.host.discovery import Discovery
 from proto.rules.addresses import place_text, split_place
 from proto.rules.join_addresses import LAN, PROGRAM_PREFIX, command_of
 
-PLACES_MAX = 64  # of one entry in one round; a longer list gives another sample each time
+ENDPOINTS_MAX = 64  # of one entry in one round; a longer list gives another sample each time
 LOOK_UP_S_MAX = 30.0  # of one entry
 HEAD_START_S = 0.3  # for one endpoint, before the next is tried too
 
@@ -52,7 +52,7 @@ class Finder:
                         await failed.wait()
 
         async def try_entry(entry: str) -> None:
-            places = [place for place in await self._places(entry) if place not in seen]
+            places = [place for place in await self._endpoints(entry) if place not in seen]
             seen.update(places)
             await try_places([place for place in places if place not in last])
 
@@ -63,14 +63,14 @@ class Finder:
             await try_places([place for place in last if place in seen])
         return found[0] if found else None
 
-    async def _places(self, entry: str) -> list[str]:
+    async def _endpoints(self, entry: str) -> list[str]:
         """Returns an entry's endpoints in random order, so that many hosts spread over the voters."""
         found: set[tuple[str, int]] = set()
         with trio.move_on_after(LOOK_UP_S_MAX) as limit:
             if entry == LAN:
                 found.update(await self._on_lan())
             else:
-                named = await self._printed(entry) if entry.startswith(PROGRAM_PREFIX) else [entry]
+                named = await self._run_program(entry) if entry.startswith(PROGRAM_PREFIX) else [entry]
                 for text in _sample(named):
                     found.update(await self._resolved(*split_place(text, self._config.join.port)))
         if limit.cancelled_caught:
@@ -86,7 +86,7 @@ class Finder:
             self._note(f"the name {host} cannot be resolved: {error.strerror or error}")
             return []
 
-    async def _printed(self, entry: str) -> list[str]:
+    async def _run_program(self, entry: str) -> list[str]:
         """Returns the addresses that the entry's program prints. Errors omit its output, which may hold credentials."""
         try:
             words = (await self._discovery.run(command_of(entry))).decode("utf-8-sig", "replace").split()
@@ -95,7 +95,7 @@ class Finder:
         except ValueError as error:
             problem = str(error)
         else:
-            if words and all(map(_is_place, words)):
+            if words and all(map(_is_endpoint, words)):
                 return words
             problem = "printed something other than addresses" if words else "printed no address"
         self._note(f"{_shown(entry)} {problem}")
@@ -116,10 +116,10 @@ class Finder:
 
 
 def _sample(texts: Sequence[str]) -> list[str]:
-    return random.sample(texts, min(len(texts), PLACES_MAX))
+    return random.sample(texts, min(len(texts), ENDPOINTS_MAX))
 
 
-def _is_place(text: str) -> bool:
+def _is_endpoint(text: str) -> bool:
     try:
         split_place(text, 0)
     except ValueError:

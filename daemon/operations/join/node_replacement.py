@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.volumes.storage import CSI
 
-_OF_THE_OLD_DAEMON = (
+_DAEMON_STATE_FIELDS = (
     "life",
     "conditions",
     "voter",
@@ -44,12 +44,12 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
     return old
 
 
-def succeed(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
+def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
     """Transfers what `old` had to `node`, a changed copy of it with another id. Returns the updated cluster; the
     caller stores it and `node`. The tasks are replaced, as when a host is removed."""
     store = draft.store
     old_id, node_id = old.meta.id, node.meta.id
-    for name in _OF_THE_OLD_DAEMON:
+    for name in _DAEMON_STATE_FIELDS:
         node.ClearField(name)  # type: ignore[arg-type]
     draft.delete(old)
     for lease in map(deepcopy, leases_held_by(store, old_id)):

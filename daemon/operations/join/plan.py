@@ -18,10 +18,10 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.identity import KNOWN_NODES_MAX
 from daemon.node.identity.key_wrapping import public_key_der, wrap
 from daemon.node.identity.keys import PublicKey, node_id_of, public_key_sha256
-from daemon.node.identity.network_settings import check_outside_pools, check_reached
+from daemon.node.identity.network_settings import check_outside_pools, check_routes
 from daemon.node.identity.node_names import node_name_error, own_labels_error
 from daemon.node.known_peers import has_voter_role
-from daemon.operations.join.node_replacement import predecessor, succeed
+from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
 from daemon.state.draft import Draft
 from proto import host_pb2
@@ -96,13 +96,13 @@ def plan_join(
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
-    _place(store, node, request, seen)
+    _set_site(store, node, request, seen)
     stretched = rules.with_node(store, cluster, node)
     if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
         node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
-        stretched = succeed(draft, stretched, replaced, node)
+        stretched = transfer_node(draft, stretched, replaced, node)
     if stretched != cluster:
         draft.update(stretched)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
@@ -174,7 +174,7 @@ def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.Joi
     if problem is not None:
         raise Refused(f"host {request.name[:64]!r} cannot join: {problem}")
     check_outside_pools(cluster.network, request.address)
-    check_reached(_pools(cluster), request.description.routes, f"let {request.name} join")
+    check_routes(_pools(cluster), request.description.routes, f"let {request.name} join")
     _check_family(store, request)
 
 
@@ -205,7 +205,7 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
         )
 
 
-def _place(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
+def _set_site(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
     """Sets and checks the node's site. A host that rejoins keeps its public address unless it gives another."""
     if request.public_address:
         rules.set_public_address(node, request.public_address, seen)

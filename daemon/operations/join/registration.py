@@ -17,7 +17,7 @@ from daemon.node.identity.key_wrapping import cluster_key_for
 from daemon.node.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.node.identity.own_renewal import backdated
 from daemon.node.identity.renewal_plan import has_api_name
-from daemon.node.rpc.errors import removal
+from daemon.node.rpc.errors import removed_refusal
 from daemon.operations.join.plan import plan_join
 from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
+def is_authenticated(store: Store, request: host_pb2.JoinRequest) -> bool:
     """Returns whether the request has a valid token, or is signed by the key of a node."""
     if not request.token_id:
         try:
@@ -44,7 +44,9 @@ def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
 
 def _member(store: Store, node_id: str) -> objects.Node:
     if (node := store.get(objects.Node, node_id)) is None:
-        raise Refused("the join token is missing, and this host is no node of the cluster", Kind.DENIED, removal().code)
+        raise Refused(
+            "the join token is missing, and this host is no node of the cluster", Kind.DENIED, removed_refusal().code
+        )
     return node
 
 
@@ -81,7 +83,7 @@ class Registration:
         logger.info("%s joined as %s (%s)", peer_address, request.name, reply.node_id)
         return reply
 
-    def renew_alone(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
+    def renew_without_leader(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
         """Renews a certificate without a leader, as the caller may be needed for a quorum. Returns None if refused."""
         if request.token_id or request.roster_only:
             return None

@@ -20,7 +20,7 @@ from daemon.node.identity.certificates import certificate_pem
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
 from daemon.node.join_port.frames import REQUEST_BYTES_MAX, FrameError, NoFrame, receive_frame, send_frame
-from daemon.node.join_port.limits import Connection, Connections, JoinLimits, Tally
+from daemon.node.join_port.limits import AttemptLimiter, Connection, Connections, JoinLimits
 from daemon.node.rpc.errors import is_removal
 from daemon.operations.join.relay import Incoming, relay
 from proto import host_pb2
@@ -39,7 +39,7 @@ Register = Callable[[host_pb2.JoinRequest, str], Awaitable[host_pb2.JoinReply]]
 
 
 @dataclass(frozen=True)
-class LeaderPlace:
+class LeaderEndpoint:
     """Identifies the leader and its join port."""
 
     node_id: str
@@ -52,8 +52,8 @@ class JoinServer:
     """Serves the join port of a voter.
 
     `leader` returns the current leader, or None; `register(request, peer address)` is called only while this node
-    leads. `authorities` returns Cluster.authorities. `renew_alone` answers a request without a token while no leader
-    can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which may relay for
+    leads. `authorities` returns Cluster.authorities. `renew_without_leader` answers a request without a token
+    while no leader can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which may relay for
     other addresses. Unauthenticated clients that share an address with either do not use up their limits.
     """
 
@@ -61,19 +61,19 @@ class JoinServer:
         self,
         identity: Identity,
         register: Register,
-        leader: Callable[[], LeaderPlace | None],
+        leader: Callable[[], LeaderEndpoint | None],
         sockets: Sockets,
         limits: JoinLimits | None = None,
         *,
         authorities: Callable[[], Sequence[Authority]] = tuple,
-        renew_alone: Callable[[host_pb2.JoinRequest], host_pb2.JoinReply | None] = lambda _: None,
+        renew_without_leader: Callable[[host_pb2.JoinRequest], host_pb2.JoinReply | None] = lambda _: None,
         exchanges: Mapping[str, Exchange] | None = None,
         is_genuine: Callable[[host_pb2.JoinRequest], bool] = lambda _: False,
         is_voter: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._exchanges = exchanges if exchanges is not None else {}
         self._is_genuine, self._is_voter = is_genuine, is_voter
-        self._authorities, self._renew_alone = authorities, renew_alone
+        self._authorities, self._renew_alone = authorities, renew_without_leader
         self._sockets = sockets
         self._identity = identity
         self._tls = NodeTls(identity)
@@ -81,7 +81,7 @@ class JoinServer:
         self._leader = leader
         self._limits = limits = limits if limits is not None else JoinLimits()
         bounds = limits.wrong_tokens_max, limits.wrong_token_window_ms, limits.wrong_token_addresses_max
-        self._wrong_tokens, self._logged = Tally(*bounds), Tally(*bounds)
+        self._wrong_tokens, self._logged = AttemptLimiter(*bounds), AttemptLimiter(*bounds)
         self._open = Connections(limits)
 
     async def run(
@@ -177,7 +177,7 @@ class JoinServer:
                 await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
 
     async def _answer(self, stream: Incoming, address: str, problem: str) -> None:
-        """Runs the whole exchange. A `problem` is sent as the error, unless `renew_alone` can answer the request."""
+        """Runs the exchange. A `problem` is sent as the error, unless `renew_without_leader` can answer."""
         secure = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
             await send_frame(secure, self._greeting())

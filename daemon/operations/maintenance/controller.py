@@ -10,9 +10,9 @@ from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import opened_field, seal_fields
 from daemon.node.rpc.fan_out import ask_each
 from daemon.operations.maintenance import steps
-from daemon.operations.maintenance.plan import Question, in_progress, may_start_program, plan_runs, question
+from daemon.operations.maintenance.plan import AnswerKey, answer_key, in_progress, may_start_program, plan_runs
 from daemon.operations.maintenance.runs import open_runs
-from daemon.operations.maintenance.safety import Consensus
+from daemon.operations.maintenance.safety import VoterHealth
 from daemon.operations.maintenance.schedules import next_schedule, plan_window
 from proto.maintenance_pb2 import (
     Maintenance,
@@ -31,7 +31,7 @@ VOTER_SILENT_MS_MAX = 1_000
 VOTER_LAG_ENTRIES_MAX = 100
 
 
-def consensus_of(status: RaftStatus) -> Consensus:
+def voter_health(status: RaftStatus) -> VoterHealth:
     """Returns the voters and their health, as the leader sees them."""
     leader_id, voters = status.leader_id or "", frozenset(status.voters)
     following = {
@@ -41,7 +41,7 @@ def consensus_of(status: RaftStatus) -> Consensus:
         and 0 <= peer.last_heard_ms <= VOTER_SILENT_MS_MAX
         and 0 <= peer.lag_entries <= VOTER_LAG_ENTRIES_MAX
     }
-    return Consensus(leader_id, voters, voters & {leader_id, *following})
+    return VoterHealth(leader_id, voters, voters & {leader_id, *following})
 
 
 class MaintenanceController:
@@ -62,20 +62,20 @@ class MaintenanceController:
         if not runs:
             return None
         busy = in_progress(runs)
-        answers: dict[Question, steps.Answer] = {}
+        answers: dict[AnswerKey, steps.Answer] = {}
 
         async def ask(visited: tuple[Maintenance, MaintenanceHost]) -> None:
             try:
-                answers[question(*visited)] = await self._ask(*visited)
+                answers[answer_key(*visited)] = await self._ask(*visited)
             except Refused as refused:
-                answers[question(*visited)] = refused.message
+                answers[answer_key(*visited)] = refused.message
             except grpc.aio.AioRpcError as error:
                 said = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
-                answers[question(*visited)] = said or "it does not answer"
+                answers[answer_key(*visited)] = said or "it does not answer"
 
         await ask_each(busy, ask)
         await context.leading().writer.commit(
-            lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers)
+            lambda draft: plan_runs(draft, voter_health(context.member.status()), answers)
         )
         return BUSY_POLL_S if busy else WAITING_POLL_S
 
@@ -89,7 +89,7 @@ class MaintenanceController:
         elif step in (steps.ACTION, steps.REBOOT, steps.CHECK):
             store = await context.current_store()  # a leader that was replaced may not know of an abort
             request = self._program(run, host)
-            request.status_only = not may_start_program(store, run, host, consensus_of(context.member.status()))
+            request.status_only = not may_start_program(store, run, host, voter_health(context.member.status()))
             answer = await context.forward_to(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)
         return answer
 

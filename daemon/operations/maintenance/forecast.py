@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.services.drain import lasting_obstacles
 from daemon.operations.maintenance.safety import Obstacle
-from daemon.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
+from daemon.state.budget import budget_status, budget_text, has_budget, missing_member, stops_first
 from daemon.state.claims import outlives_host
 from daemon.state.cordons import cordons_of
 from daemon.state.images import image_of_digest, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of
-from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.services import is_global, is_job, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, has_local_data, named_volumes, serving
 from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
@@ -54,7 +54,7 @@ class Forecaster:
             nodes.values(), self._tasks, now_unix_ms, permissions_of(store), isolated_tenants(store)
         )
         self._standings = {
-            service.meta.id: standing_of(service, self._tasks.by("service", service.meta.id), nodes)
+            service.meta.id: budget_status(service, self._tasks.by("service", service.meta.id), nodes)
             for service in store.table(objects.Service)
         }
 
@@ -65,7 +65,7 @@ class Forecaster:
         stays_cordoned = any(not each.temporary for each in cordons_of(node))
         for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
             fate, why = fates[task.meta.id] = self._fate(task, fates)
-            if fate is Fate.WAITS and stays_cordoned and not follows_hosts(spec_of(task)):
+            if fate is Fate.WAITS and stays_cordoned and not is_global(spec_of(task)):
                 fate, why = Fate.STUCK, f"{why}, and an operator's cordon would keep it from starting again"
             if fate is Fate.MOVES:
                 found.moved_count += 1
@@ -86,7 +86,7 @@ class Forecaster:
         return found
 
     def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
-        if not service.spec.HasField("stateful") or bounded(service.spec):
+        if not service.spec.HasField("stateful") or has_budget(service.spec):
             return ""
         leaving = {key for key, each in self._nodes.items() if each.availability == objects.AVAILABILITY_DRAINING}
         return missing_member(service, self._tasks.by("service", service.meta.id), node.meta.id, leaving)
@@ -119,7 +119,7 @@ class Forecaster:
     def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]]) -> tuple[Fate, str]:
         if is_job(spec_of(task)):
             return Fate.RESTARTS, ""
-        if follows_hosts(spec_of(task)):
+        if is_global(spec_of(task)):
             return Fate.WAITS, "it has one task on each host"
         if volumes := named_volumes(spec_of(task)):
             stored = [volume_of(self._store, task.meta.tenant, task.app, spec_of(task), name) for name in volumes]

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from daemon.operations.maintenance.runs import ONCE, OPEN, end_host, end_run, open_runs
-from daemon.operations.maintenance.safety import Consensus, host_obstacles
-from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, Visit, in_canary, program_number
-from daemon.state.disconnected import cut_off_hosts
+from daemon.operations.maintenance.runs import OPEN, RUN_ONCE_STEPS, end_host, end_run, open_runs
+from daemon.operations.maintenance.safety import VoterHealth, host_obstacles
+from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, HostStepper, in_canary, program_number
+from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
@@ -20,10 +20,10 @@ from raft.store import Store
 from spec.maintenance.runs import hosts_in, step_of
 from spec.words import duration_text, names_text
 
-Question = tuple[str, str, int]
+AnswerKey = tuple[str, str, int]
 
 
-def question(run: Maintenance, host: MaintenanceHost) -> Question:
+def answer_key(run: Maintenance, host: MaintenanceHost) -> AnswerKey:
     """Returns the key of a host's answer, which is valid only for the step and program that it was requested for."""
     return run.meta.id, host.node_id, program_number(host)
 
@@ -32,14 +32,14 @@ def in_progress(runs: Sequence[Maintenance]) -> list[tuple[Maintenance, Maintena
     return [(run, host) for run in runs for host in hosts_in(run, MaintenanceHost.STATE_RUNNING)]
 
 
-def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, consensus: Consensus) -> bool:
+def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, consensus: VoterHealth) -> bool:
     """Rechecks safety just before a program starts: the leader that recorded the step may have failed since."""
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
     others = _others(in_progress(open_runs(store)), host)
-    obstacles = host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others, cut_off_hosts(store))
-    return step_of(host) not in ONCE or not any(obstacles)
+    obstacles = host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others, disconnected_hosts(store))
+    return step_of(host) not in RUN_ONCE_STEPS or not any(obstacles)
 
 
 def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
@@ -47,7 +47,7 @@ def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: Maintenan
     return {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
 
 
-def plan_runs(draft: Draft, consensus: Consensus, answers: Mapping[Question, Answer]) -> None:
+def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, Answer]) -> None:
     """Takes each host that is in progress one step further, and starts the next ones."""
     runs = [draft.edit(run) for run in open_runs(draft.store)]
     nodes = {node.meta.id: node for node in draft.store.table(objects.Node)}
@@ -61,7 +61,7 @@ def plan_runs(draft: Draft, consensus: Consensus, answers: Mapping[Question, Ans
             end_host(draft, run, host, MaintenanceHost.STATE_WAITING)
             continue
         others = _others(busy, host)
-        Visit(draft, run, host, nodes, consensus, others, answers.get(question(run, host), "")).advance()
+        HostStepper(draft, run, host, nodes, consensus, others, answers.get(answer_key(run, host), "")).advance()
     for run in runs:
         if not hosts_in(run, *OPEN):
             _finish(draft, run)
@@ -73,7 +73,7 @@ def _window_closed(draft: Draft, run: Maintenance) -> bool:
     return 0 < run.window_end_unix_ms <= draft.now_unix_ms
 
 
-def _at_once(run: Maintenance) -> int:
+def _concurrency(run: Maintenance) -> int:
     return 1 if in_canary(run) else run.spec.unavailable_max or 1
 
 
@@ -82,7 +82,7 @@ def _start_next(
     run: Maintenance,
     busy: Sequence[tuple[Maintenance, MaintenanceHost]],
     nodes: Mapping[str, objects.Node],
-    consensus: Consensus,
+    consensus: VoterHealth,
 ) -> str:
     """Starts a host if one may. Returns what the run waits for, where that is not a host of its own."""
     waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
@@ -104,12 +104,14 @@ def _start_next(
         return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
 
     # The next host's forecast must see the drains of the hosts before it.
-    has_room = all(len(busy) < min(_at_once(run), _at_once(its)) and step_of(host) >= DRAIN for its, host in busy)
+    has_room = all(
+        len(busy) < min(_concurrency(run), _concurrency(its)) and step_of(host) >= DRAIN for its, host in busy
+    )
     able = [host for host in waiting if not busy or may_join(host)] if has_room else []
     if not able:
         rivals = sorted({its.meta.name for its, _ in busy} - {run.meta.name})
         return f"waits for {names_text(rivals, 'runs')}" if rivals else ""
-    cut_off = cut_off_hosts(draft.store)  # these last, and a retry first
+    cut_off = disconnected_hosts(draft.store)  # these last, and a retry first
     host = min(able, key=lambda host: (host.node_id in cut_off, not host.steps, host.node_id == consensus.leader_id))
     del host.steps[:]
     host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)

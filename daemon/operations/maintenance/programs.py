@@ -14,7 +14,7 @@ from pathlib import Path
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import is_id
-from daemon.node.process.systemd import detaching
+from daemon.node.process.systemd import detach_prefix
 from daemon.operations.maintenance import supervisor
 from daemon.operations.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTED
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
@@ -98,7 +98,13 @@ class Programs:
         """Launches the supervisor, and returns when it has recorded the start."""
         until_s = time.monotonic() + START_S_MAX
         # Package managers need system calls that fairwayd's unit denies.
-        argv = [*detaching(f"fairway-maintenance-{name}"), sys.executable, "-I", supervisor.__file__, str(order_file)]
+        argv = [
+            *detach_prefix(f"fairway-maintenance-{name}"),
+            sys.executable,
+            "-I",
+            supervisor.__file__,
+            str(order_file),
+        ]
         subprocess.run(argv, stdin=subprocess.DEVNULL, check=True, timeout=START_S_MAX)
         while not record.with_suffix(STARTED).exists():
             if time.monotonic() > until_s:

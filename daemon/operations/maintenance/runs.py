@@ -19,7 +19,7 @@ from spec.maintenance.runs import HOSTS_MAX, action_text, has_ended, hosts_in, s
 OPEN_RUNS_MAX = 10
 ENDED_RUNS_KEPT_MAX = 30
 OPEN = (MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING, MaintenanceHost.STATE_FAILED)
-ONCE = (maintenance.MAINTENANCE_STEP_ACTION, maintenance.MAINTENANCE_STEP_REBOOT)
+RUN_ONCE_STEPS = (maintenance.MAINTENANCE_STEP_ACTION, maintenance.MAINTENANCE_STEP_REBOOT)
 _CONDITIONS = {maintenance.ONLY_IF_REBOOT_NEEDED: REBOOT_NEEDED, maintenance.ONLY_IF_SECURITY_UPDATES: SECURITY_UPDATES}
 _LABEL = re.compile(r"(?:node\.labels\.)?(.+?)\s*(==?|!=)\s*(.*)", re.DOTALL)
 
@@ -100,7 +100,7 @@ def end_host(
 
 def abort(draft: Draft, run: Maintenance, why: str) -> None:
     for host in hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING):
-        goes_on = host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in ONCE
+        goes_on = host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS
         more = f"; its {step_text(step_of(host))} is not stopped" if goes_on else ""
         end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"the run was aborted{more}")
     end_run(draft, run, Maintenance.STATE_ABORTED, why)
@@ -142,7 +142,7 @@ def _skip(draft: Draft, run: Maintenance, name: str, actor: str) -> None:
         raise Refused(f"{run.meta.name} has nothing left to do on {name!r}", Kind.NOT_FOUND)
     node = draft.get(objects.Node, host.node_id)
     looks_well = node is not None and node.state == objects.NODE_STATE_READY
-    if host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in ONCE and looks_well:
+    if host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS and looks_well:
         raise Refused(
             f"the {step_text(step_of(host))} of {host.name} is in progress, so no other host can be spared; wait for "
             "its end, or abort the run",

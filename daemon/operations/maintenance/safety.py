@@ -13,14 +13,14 @@ from spec.words import names_text
 
 @dataclass(frozen=True)
 class Obstacle:
-    """Describes what blocks a host's maintenance. `lasting` means that waiting does not help."""
+    """Describes what blocks a host's maintenance. `permanent` means that waiting does not help."""
 
     words: str
-    lasting: bool = False
+    permanent: bool = False
 
 
 @dataclass(frozen=True)
-class Consensus:
+class VoterHealth:
     """Lists voters by node id. `healthy` has the leader and the voters that it hears from and that have its log."""
 
     leader_id: str
@@ -35,7 +35,7 @@ def host_obstacles(
     node: objects.Node,
     spec: MaintenanceSpec,
     nodes: Mapping[str, objects.Node],
-    consensus: Consensus,
+    consensus: VoterHealth,
     in_maintenance: Collection[str] = (),
     cut_off: Collection[str] = (),
 ) -> Iterator[Obstacle]:
@@ -60,4 +60,4 @@ def host_obstacles(
             yield Obstacle(f"without {node.meta.name} the voters would have no majority")
     elif may_reboot(spec) and not spec.allow_downtime:
         words = "is the only voter, so nothing manages the cluster during its reboot; --allow-downtime accepts that"
-        yield Obstacle(f"{node.meta.name} {words}", lasting=True)
+        yield Obstacle(f"{node.meta.name} {words}", permanent=True)

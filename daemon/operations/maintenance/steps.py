@@ -11,14 +11,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from daemon.node.host.conditions import BARRING, barring
-from daemon.operations.maintenance.runs import ONCE, end_host, release
-from daemon.operations.maintenance.safety import Consensus, Obstacle, host_obstacles
+from daemon.node.host.conditions import BLOCKING, blocking_conditions
+from daemon.operations.maintenance.runs import RUN_ONCE_STEPS, end_host, release
+from daemon.operations.maintenance.safety import Obstacle, VoterHealth, host_obstacles
 from daemon.state.budget import refusal
 from daemon.state.cordons import set_cordon
-from daemon.state.disconnected import cut_off_hosts
+from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
-from daemon.state.images import on_its_way
+from daemon.state.images import is_fetching_images
 from daemon.state.services import is_job, slots_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
@@ -74,7 +74,7 @@ def in_canary(run: Maintenance) -> bool:
 
 
 @dataclass
-class Visit:
+class HostStepper:
     """Advances a host that is in progress, changing `run` and `host` in place. `others` has the ids of the other
     hosts that are past their preflight. `answer` is the host's reply to this step's request."""
 
@@ -82,7 +82,7 @@ class Visit:
     run: Maintenance
     host: MaintenanceHost
     nodes: Mapping[str, objects.Node]
-    consensus: Consensus
+    consensus: VoterHealth
     others: Collection[str]
     answer: Answer
 
@@ -110,7 +110,7 @@ class Visit:
         host, now = self.host, self.draft.now_unix_ms
         ended = step_of(host)
         host.steps[-1].ended_unix_ms, host.message, host.blocked_since_unix_ms = now, "", 0
-        if ended in ONCE:
+        if ended in RUN_ONCE_STEPS:
             host.completed.append(ended)
         step = next((step for step in _STEPS if step > ended and self._needs(step)), None)
         if step is None:
@@ -172,18 +172,18 @@ class Visit:
         return self.draft.now_unix_ms - self.host.steps[-1].started_unix_ms
 
     def _host_obstacles(self) -> list[Obstacle]:
-        cut_off = cut_off_hosts(self.draft.store)
+        cut_off = disconnected_hosts(self.draft.store)
         return list(host_obstacles(self.node, self.run.spec, self.nodes, self.consensus, self.others, cut_off))
 
     def _blocked(self, obstacles: Iterable[Obstacle]) -> Outcome | None:
         host, now = self.host, self.draft.now_unix_ms
-        worst = max(obstacles, key=lambda each: each.lasting, default=None)
+        worst = max(obstacles, key=lambda each: each.permanent, default=None)
         if worst is None or (self.others and step_of(host) == PREFLIGHT):  # their return may remove it
             host.blocked_since_unix_ms = 0
             return Outcome(worst.words) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
         late = now - host.blocked_since_unix_ms >= min(BLOCKED_MS_MAX, self.run.spec.deadline_ms or DEADLINE_MS)
-        return Outcome(worst.words, failed=worst.lasting or late)
+        return Outcome(worst.words, failed=worst.permanent or late)
 
     # ---- the steps: each gives None when it has succeeded ------------------------------------------
 
@@ -204,7 +204,7 @@ class Visit:
             service = self.draft.get(objects.Service, service_id)
             for node in takers:
                 alike = node.description.architecture == self.node.description.architecture
-                if service is not None and alike and on_its_way(self.draft.store, service, node.meta.id):
+                if service is not None and alike and is_fetching_images(self.draft.store, service, node.meta.id):
                     return Outcome(f"{node.meta.name} is fetching {service.spec.container.image}")
         return None
 
@@ -276,7 +276,7 @@ class Visit:
             problems.append(f"it is not ready: {node.state_message}")
         if node.meta.id in consensus.voters - consensus.healthy:
             problems.append("it has not caught up with the other voters")
-        problems += [f"it has {BARRING[kind][0]}" for kind in barring(node)]
+        problems += [f"it has {BLOCKING[kind][0]}" for kind in blocking_conditions(node)]
         return Outcome(problems[0], failed=self._in_step_ms() >= VERIFY_MS_MAX) if problems else None
 
     def uncordon(self) -> Outcome | None:
@@ -297,15 +297,15 @@ class Visit:
         return None
 
 
-_STEPS: dict[Step, Callable[[Visit], Outcome | None]] = {
-    PREFLIGHT: Visit.preflight,
-    CORDON: Visit.cordon,
-    DRAIN: Visit.drain,
-    HAND_OVER: Visit.hand_over,
-    ACTION: Visit.program,
-    RECHECK: Visit.recheck,
-    REBOOT: Visit.reboot,
-    VERIFY: Visit.verify,
-    CHECK: Visit.program,
-    UNCORDON: Visit.uncordon,
+_STEPS: dict[Step, Callable[[HostStepper], Outcome | None]] = {
+    PREFLIGHT: HostStepper.preflight,
+    CORDON: HostStepper.cordon,
+    DRAIN: HostStepper.drain,
+    HAND_OVER: HostStepper.hand_over,
+    ACTION: HostStepper.program,
+    RECHECK: HostStepper.recheck,
+    REBOOT: HostStepper.reboot,
+    VERIFY: HostStepper.verify,
+    CHECK: HostStepper.program,
+    UNCORDON: HostStepper.uncordon,
 }

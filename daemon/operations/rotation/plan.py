@@ -67,7 +67,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
             kept = revocation_key(store, identity)
             cluster.revocation_key_sealed = seal(cluster_key, kept, ca_context(cluster.meta.id))
             cluster_key += new_key()
-            _give_voters(draft, cluster_key)
+            _wrap_for_voters(draft, cluster_key)
         if request.ca:
             _add_ca(cluster, cluster_key, draft.now_unix_ms)
             _plan_operators(draft, rotation, operator)
@@ -94,7 +94,7 @@ def plan_next_phase(draft: Draft, identity: Identity) -> None:
     if rotation.phase == Rotation.PHASE_TRUST:
         rotation.phase = Rotation.PHASE_RENEW
         if rotation.key:
-            _give_voters(draft, b"".join(reversed(keys_in(cluster_key))))
+            _wrap_for_voters(draft, b"".join(reversed(keys_in(cluster_key))))
             if len(draft.store.table(Certificate)):
                 cluster.route_key_epoch += 1
         if rotation.ca:
@@ -106,7 +106,7 @@ def plan_next_phase(draft: Draft, identity: Identity) -> None:
             plan_resealing(draft, cluster_key)
             if draft.change_count:
                 return
-            _give_voters(draft, keys_in(cluster_key)[0])
+            _wrap_for_voters(draft, keys_in(cluster_key)[0])
             rotation.key_replaced_unix_ms = draft.now_unix_ms
         if rotation.ca:
             cluster.authorities[-2].trusted = False
@@ -178,7 +178,7 @@ def _plan_operators(draft: Draft, rotation: Rotation, starter: str) -> None:
             after.renewed_keys_sha256[:] = [key_sha256] if key_sha256 and account.meta.name == starter else []
 
 
-def _give_voters(draft: Draft, cluster_key: bytes) -> None:
+def _wrap_for_voters(draft: Draft, cluster_key: bytes) -> None:
     for node in draft.store.table(objects.Node):
         if node.role != objects.NODE_ROLE_VOTER:
             continue

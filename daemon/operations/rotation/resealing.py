@@ -42,7 +42,7 @@ def plan_resealing(draft: Draft, cluster_key: bytes) -> None:
     cluster_id = cluster_of(draft.store).meta.id
     for kind in SEALED_KINDS:
         for stored in draft.store.table(kind.message):
-            if stale := _unopened(stored, cluster_id, keys_in(cluster_key)[0]):
+            if stale := _stale_fields(stored, cluster_id, keys_in(cluster_key)[0]):
                 draft.update(_resealed(stored, stale, cluster_id, cluster_key))
             if draft.size_bytes >= PLAN_BYTES_MAX or draft.change_count >= OBJECTS_AT_ONCE_MAX:
                 return
@@ -56,11 +56,11 @@ def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -
     if not written:
         return
     key = cluster_key_for(store, identity)
-    if any(_unopened(each, identity.cluster_id, key) for each in written):
+    if any(_stale_fields(each, identity.cluster_id, key) for each in written):
         raise Refused("the cluster key was replaced during this call; nothing was changed: try again", Kind.UNAVAILABLE)
 
 
-def _unopened(stored: Any, cluster_id: str, key: bytes) -> list[str]:
+def _stale_fields(stored: Any, cluster_id: str, key: bytes) -> list[str]:
     names = []
     for name in kind_of_message(type(stored)).secret:
         try:

@@ -16,8 +16,8 @@ from proto.nodes_pb2 import DaemonLife
 
 logger = logging.getLogger(__name__)
 
-TELL_S_MAX = 2.0
-TOLD_POLL_S = 0.02
+REPORT_STOP_S_MAX = 2.0
+REPORT_POLL_S = 0.02
 UPGRADE_POLL_S = 0.5
 
 
@@ -55,13 +55,13 @@ class DaemonLifecycle:
             self._now.upgrading = self._versions.on_trial()
             reports.life(self._now)
 
-    async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
+    async def report_stop(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
         """Reports a stop, and returns its id when the cluster has stored it, or after TELL_S_MAX."""
         self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), self._versions.on_trial()
         reports.life(self._now)
-        with trio.move_on_after(TELL_S_MAX):
+        with trio.move_on_after(REPORT_STOP_S_MAX):
             while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event
-                await trio.sleep(TOLD_POLL_S)
+                await trio.sleep(REPORT_POLL_S)
         return self._now.stop_id
 
 

@@ -68,9 +68,9 @@ class PackageFetcher:
             async with contextlib.aclosing(self._images.read_blob(digest)) as chunks:
                 async for data in chunks:
                     await trio.to_thread.run_sync(layer.write, data)
-            await trio.to_thread.run_sync(self._take_out, layer)
+            await trio.to_thread.run_sync(self._extract_package, layer)
 
-    def _take_out(self, layer: IO[bytes]) -> None:
+    def _extract_package(self, layer: IO[bytes]) -> None:
         layer.seek(0)
         with tarfile.open(fileobj=layer, mode="r:") as archive:
             entry = next((each for each in archive if each.isfile()), None)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from proto.control_pb2 import LocalStatusReply as Status
 
-_WORDS = {
+_MESSAGES = {
     Status.PART_LEADER_SESSION: "it has no session with the leader",
     Status.PART_CONSENSUS: "it takes no part in consensus",
     Status.PART_CONTAINERS: "it has not taken over the containers",
@@ -27,4 +27,4 @@ def problem(before: Status | None, now: Status | None) -> str:
     if before.node_id and now.node_id != before.node_id:
         return "it does not know its cluster"
     lost = [part for part in now.not_working if part not in before.not_working]
-    return "; ".join(_WORDS.get(part, f"its part {part} does not work") for part in lost)
+    return "; ".join(_MESSAGES.get(part, f"its part {part} does not work") for part in lost)

@@ -19,7 +19,7 @@ BUILD_IN_PACKAGE = "usr/lib/fairway/build"
 COMMAND_S_MAX = 300.0
 CHECK_S_MAX = 60.0
 SPARE_BYTES_MIN = 256 << 20  # the Raft log is often on the same disk
-SAID_LINES_MAX = 3
+STDERR_LINES_MAX = 3
 _NAME = re.compile(r"[0-9][0-9A-Za-z.+~-]{0,63}")
 
 
@@ -40,7 +40,7 @@ def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> 
     except OSError as error:
         raise NotUpgraded(f"{what}: {command[0]}: {error.strerror}") from error
     if done.returncode != 0:
-        said = " ".join(line.strip() for line in done.stderr.splitlines()[-SAID_LINES_MAX:])
+        said = " ".join(line.strip() for line in done.stderr.splitlines()[-STDERR_LINES_MAX:])
         raise NotUpgraded(f"{what}: {said or f'exit status {done.returncode}'}")
     return done.stdout.strip()
 
@@ -61,20 +61,20 @@ def unpack(package: Path, sha256: str, versions: Versions) -> Build:
         raise NotUpgraded(f"{versions.folder} needs {needed_bytes >> 20} MiB of free space")
     with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
         run("the package is damaged", "dpkg-deb", "--extract", package, work)
-        return _place(Path(work, BUILD_IN_PACKAGE), versions)
+        return _install_build(Path(work, BUILD_IN_PACKAGE), versions)
 
 
 def copy(unpacked: Path, versions: Versions) -> Build:
     """Copies the build that dpkg has installed: dpkg may replace it at any time, and a daemon loads modules lazily."""
-    build = _described(unpacked, versions)
+    build = _read_build(unpacked, versions)
     if build.folder.exists():
         return build
     with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
         run("the build cannot be copied", "cp", "--archive", "--reflink=auto", unpacked, Path(work, "build"))
-        return _place(Path(work, "build"), versions)
+        return _install_build(Path(work, "build"), versions)
 
 
-def _described(unpacked: Path, versions: Versions) -> Build:
+def _read_build(unpacked: Path, versions: Versions) -> Build:
     try:
         about = json.loads((unpacked / "build.json").read_text())
         if not _NAME.fullmatch(about["name"]):
@@ -84,9 +84,9 @@ def _described(unpacked: Path, versions: Versions) -> Build:
         raise NotUpgraded(f"the package is damaged: build.json: {error}") from error
 
 
-def _place(unpacked: Path, versions: Versions) -> Build:
+def _install_build(unpacked: Path, versions: Versions) -> Build:
     """Moves the build into the versions folder. A name identifies the content, so an existing build is kept."""
-    build = _described(unpacked, versions)
+    build = _read_build(unpacked, versions)
     if not build.folder.exists():
         # Other users than root cannot save bytecode, and each of their commands would start slowly.
         compiling = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")

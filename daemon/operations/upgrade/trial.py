@@ -21,11 +21,11 @@ POLL_INTERVAL_S = 0.2
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
-class NotBack(NotUpgraded):
+class RollbackFailed(NotUpgraded):
     """Signals that the rollback failed: the previous build is not healthy either."""
 
 
-def say(line: str) -> None:
+def print_line(line: str) -> None:
     """Prints a line and ignores errors, so that a closed pipe does not end an upgrade halfway."""
     with contextlib.suppress(OSError):
         os.write(1, f"{line}\n".encode(errors="replace"))
@@ -41,7 +41,7 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
             f"{build.folder.name} knows feature level {build.feature_level}, "
             f"and the cluster is at {before.cluster_feature_level}: use a newer package"
         )
-    say(f"restarting fairwayd as {build.folder.name}; containers keep running")
+    print_line(f"restarting fairwayd as {build.folder.name}; containers keep running")
     try:
         try:
             _start(versions, build.folder, socket, before, STOP_S_MAX, STEADY_S)
@@ -50,11 +50,11 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
                 signal.signal(number, signal.SIG_IGN)
         versions.accept()
     except (NotUpgraded, OSError) as error:
-        say(f"going back to {running.build}: {error}")
+        print_line(f"going back to {running.build}: {error}")
         try:
             _start(versions, running.build, socket, before, FAILED_STOP_S_MAX, 0.0)
         except (NotUpgraded, OSError) as second:
-            raise NotBack(f"{error}. After going back: {second}; see `journalctl -u fairwayd`") from second
+            raise RollbackFailed(f"{error}. After going back: {second}; see `journalctl -u fairwayd`") from second
         raise NotUpgraded(f"{error}; the old build runs again") from error
 
 

@@ -9,16 +9,16 @@ import trio
 from daemon.agent.tasks.attachments import Attachment, Attachments
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
-from daemon.server.api.exec import feed
+from daemon.server.api.exec import forward_input
 from proto.host_pb2 import ExecInput, ExecOutput, ExecStart
 from runtime.errors import NotFound
 from runtime.exec.attach import AttachSession
 from runtime.runtime import Runtime
 
-TASK_NEWS_S_MAX = 5.0  # the caller may learn of the task before its host does
+TASK_WAIT_S_MAX = 5.0  # the caller may learn of the task before its host does
 POLL_INTERVAL_S = 0.05
 NO_CONTAINER = 125  # the exit code, as docker has it
-VISIT_END_S_MAX = 3.0
+OBSERVER_END_S_MAX = 3.0
 END_S_MAX = 10.0  # from the end of the output until the process exits
 
 
@@ -31,7 +31,7 @@ async def serve_attach(
     send: Send,
 ) -> None:
     """Streams until the process ends; a disconnect ends the task. `known` tells whether the host has a task."""
-    with trio.move_on_after(TASK_NEWS_S_MAX):
+    with trio.move_on_after(TASK_WAIT_S_MAX):
         while not known(start.task_id):  # noqa: ASYNC110 the view has no events for single tasks
             await trio.sleep(POLL_INTERVAL_S)
     if not known(start.task_id):
@@ -41,9 +41,9 @@ async def serve_attach(
         raise Refused("another client is attached to it", Kind.NOT_POSSIBLE)
     ended = False
     try:
-        await _wait_made(attachment)
+        await _wait_created(attachment)
         if attachment.problem:
-            await _tell_problem(attachment, send)
+            await _send_problem(attachment, send)
             return
         try:
             session = runtime.attach(start.task_id)
@@ -58,7 +58,7 @@ async def serve_attach(
             attachment.gone.set()
 
 
-async def serve_visit(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
+async def serve_observer(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
     """Attaches to a running task, which continues when the caller leaves. Its stdin stays open for other clients."""
     try:
         session = runtime.attach(start.task_id, visiting=True)
@@ -76,11 +76,11 @@ async def serve_visit(runtime: Runtime, start: ExecStart, receive: Receive, send
             await session.resize(start.size.columns, start.size.rows + 1)
             await session.resize(start.size.columns, start.size.rows)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(feed, session, received)
+            nursery.start_soon(forward_input, session, received)
             async for stream, data in session.outputs():
                 await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
             code = None
-            with trio.move_on_after(VISIT_END_S_MAX):
+            with trio.move_on_after(OBSERVER_END_S_MAX):
                 code = await session.wait()
             nursery.cancel_scope.cancel()
     finally:
@@ -92,7 +92,7 @@ async def serve_visit(runtime: Runtime, start: ExecStart, receive: Receive, send
     await send(ExecOutput(exit_code=code))
 
 
-async def _wait_made(attachment: Attachment) -> None:
+async def _wait_created(attachment: Attachment) -> None:
     async with trio.open_nursery() as nursery:
 
         async def over() -> None:
@@ -106,7 +106,7 @@ async def _wait_made(attachment: Attachment) -> None:
         raise Refused("the task ended before it had started", Kind.NOT_POSSIBLE)
 
 
-async def _tell_problem(attachment: Attachment, send: Send) -> None:
+async def _send_problem(attachment: Attachment, send: Send) -> None:
     await send(ExecOutput(stderr=f"fairway: {attachment.problem}\n".encode()))
     await send(ExecOutput(exit_code=attachment.exit_code or NO_CONTAINER))
 
@@ -119,7 +119,7 @@ async def _serve(
         await session.resize(start.size.columns, start.size.rows)
     attachment.attached.set()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(feed, session, receive)
+        nursery.start_soon(forward_input, session, receive)
         async for stream, data in session.outputs():
             await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
         code = None
@@ -128,7 +128,7 @@ async def _serve(
                 code = await session.wait()
         nursery.cancel_scope.cancel()
     if attachment.problem:
-        await _tell_problem(attachment, send)
+        await _send_problem(attachment, send)
         return True
     if code is None:
         raise Refused("its output was closed, but it is still running", Kind.NOT_POSSIBLE)

@@ -8,8 +8,8 @@ import trio
 
 from daemon.agent.tasks.debug_containers import DebugContainers
 from daemon.node.rpc.service import Receive, Send
-from daemon.node.runtime_failures import refused
-from daemon.server.api.exec import feed, tell_not_started
+from daemon.node.runtime_failures import as_refusal
+from daemon.server.api.exec import forward_input, send_start_error
 from proto.host_pb2 import ExecOutput, ExecStart
 from runtime.errors import CannotStart, NotFound, RuntimeFailure
 
@@ -26,9 +26,9 @@ async def serve_debug(containers: DebugContainers, start: ExecStart, receive: Re
         finally:
             await containers.remove(container_id)
     except CannotStart as error:
-        await tell_not_started(error, send)
+        await send_start_error(error, send)
     except RuntimeFailure as error:
-        raise refused(error) from error
+        raise as_refusal(error) from error
 
 
 async def _serve(containers: DebugContainers, container_id: str, start: ExecStart, receive: Receive, send: Send) -> int:
@@ -39,7 +39,7 @@ async def _serve(containers: DebugContainers, container_id: str, start: ExecStar
             await session.resize(start.size.columns, start.size.rows)
         await containers.runtime.start(container_id)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(feed, session, receive)
+            nursery.start_soon(forward_input, session, receive)
             async for stream, data in session.outputs():
                 await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
             code = EXIT_CODE_KILLED

@@ -7,7 +7,7 @@ import contextlib
 import trio
 
 from daemon.node.rpc.service import Receive, Send
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from proto.host_pb2 import ExecOutput, ExecStart
 from runtime.errors import CannotStart, RuntimeFailure
 from runtime.exec.attach import AttachSession
@@ -30,28 +30,28 @@ async def serve_exec(runtime: Runtime, start: ExecStart, receive: Receive, send:
             stdin=start.stdin,
         )
     except CannotStart as error:
-        await tell_not_started(error, send)
+        await send_start_error(error, send)
         return
     except RuntimeFailure as error:
-        raise refused(error) from error
+        raise as_refusal(error) from error
     async with session:
         if start.tty and start.size.columns:
             await session.resize(start.size.columns, start.size.rows)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(feed, session, receive)
+            nursery.start_soon(forward_input, session, receive)
             async for stream, data in session.outputs():
                 await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
             await send(ExecOutput(exit_code=await session.wait()))
             nursery.cancel_scope.cancel()
 
 
-async def tell_not_started(error: CannotStart, send: Send) -> None:
+async def send_start_error(error: CannotStart, send: Send) -> None:
     """Sends the reason why the process did not start, and the exit code that a shell would give."""
     await send(ExecOutput(stderr=f"{error}\n".encode()))
     await send(ExecOutput(exit_code=NOT_FOUND if error.missing else NOT_STARTED))
 
 
-async def feed(session: ExecSession | AttachSession, receive: Receive) -> None:
+async def forward_input(session: ExecSession | AttachSession, receive: Receive) -> None:
     """Forwards the caller's input, resizes and signals to the process, until cancelled or the stream ends."""
     while (message := await receive()) is not None:
         match message.WhichOneof("input"):

@@ -34,7 +34,7 @@ WATCH_S = 0.25  # between checks of who leads while a call is in progress
 ANSWER_S_MAX = 2.0  # within which a healthy host answers
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
-OVERTAKEN = (
+OUTCOME_UNKNOWN = (
     "the host that led has stopped answering: whether this was done is not known. Look, and ask again if it was not"
 )
 STOPPED = "this host takes no part in the cluster's decisions: {fault}. Containers go on running"
@@ -74,31 +74,31 @@ class Forwarder:
             if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
                 await trio.sleep(POLL_INTERVAL_S)
                 continue
-            work = partial(self._pass_on, leader, method, caller, context, receive, send, request)
+            work = partial(self._forward, leader, method, caller, context, receive, send, request)
             try:
-                if await self._while_it_answers(leader, work, needs_leader=caller.has_account):
+                if await self._run_unless_frozen(leader, work, needs_leader=caller.has_account):
                     return True
                 if once:
-                    raise Refused(OVERTAKEN, Kind.UNAVAILABLE)
+                    raise Refused(OUTCOME_UNKNOWN, Kind.UNAVAILABLE)
             except grpc.aio.AioRpcError as error:
                 failed_s = trio.current_time() if failed_s is None else failed_s
-                late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_overtaken(leader)
+                late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_superseded(leader)
                 if error.code() != grpc.StatusCode.UNAVAILABLE:
                     raise
                 if late or once:
                     if await self._answers(leader):
                         raise
-                    raise Refused(OVERTAKEN, Kind.UNAVAILABLE) from None
+                    raise Refused(OUTCOME_UNKNOWN, Kind.UNAVAILABLE) from None
                 await trio.sleep(POLL_INTERVAL_S)
         return False
 
-    async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
+    async def _run_unless_frozen(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
         """Runs `work` and returns whether it finished. Abandons it if `leader` is frozen and another host leads or,
         with `needs_leader`, this host can reach no leader."""
         failure: Exception | None = None
         ended = False
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._frozen, leader, nursery.cancel_scope, needs_leader)
+            nursery.start_soon(self._cancel_if_frozen, leader, nursery.cancel_scope, needs_leader)
             try:
                 await work()
             except Exception as error:
@@ -109,15 +109,15 @@ class Forwarder:
             raise failure
         return ended
 
-    async def _frozen(self, leader: Leader, scope: trio.CancelScope, needs_leader: bool) -> None:
+    async def _cancel_if_frozen(self, leader: Leader, scope: trio.CancelScope, needs_leader: bool) -> None:
         while True:
             await trio.sleep(WATCH_S)
             lost = needs_leader and self._leader() is None
-            if (lost or self._is_overtaken(leader)) and not await self._answers(leader):
+            if (lost or self._is_superseded(leader)) and not await self._answers(leader):
                 scope.cancel()
                 return
 
-    def _is_overtaken(self, leader: Leader) -> bool:
+    def _is_superseded(self, leader: Leader) -> bool:
         known = self._leader()
         return self._leads() or (known is not None and known.node_id != leader.node_id)
 
@@ -139,7 +139,7 @@ class Forwarder:
             return error.code() not in _SILENCE
         return True
 
-    async def _pass_on(
+    async def _forward(
         self,
         leader: Leader,
         method: Method,

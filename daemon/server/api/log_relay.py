@@ -34,10 +34,10 @@ logger = logging.getLogger(__name__)
 TASKS_MAX = 200
 STREAMS_PER_TASK = 0.5  # of a limited caller's quota
 FOLLOW_POLL_S = 1.0
-OUTAGE_SAID_S = 5.0  # shorter outages, such as a daemon restart, are not reported
+OUTAGE_NOTICE_S = 5.0  # shorter outages, such as a daemon restart, are not reported
 ANSWER_S_MAX = 10.0
 FIRST_ANSWER_S_MAX = 2.0  # when following: the longest that a silent host delays the others
-PassOn = Callable[[host.LogChunk], Awaitable[None]]
+SendChunk = Callable[[host.LogChunk], Awaitable[None]]
 
 
 class LogRelay:
@@ -52,7 +52,7 @@ class LogRelay:
         self._request = request
         self._send = send
         self._lock = trio.Lock()
-        self._places: dict[str, LogPlace] = {}  # by task: where following resumes after the merge
+        self._positions: dict[str, LogPlace] = {}  # by task: where following resumes after the merge
         self._search: log_search.Search | None = None
         self._scanned_ns: dict[str, int] = {}  # by task
         self._gone: list[objects.Task] = []  # ended tasks whose logs are gone
@@ -70,7 +70,7 @@ class LogRelay:
             self._search = await _checked(self._request)
             if len(found) > TASKS_MAX:
                 words = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
-                await self._send(self._note(found[0], words, incomplete=True))
+                await self._send(self._notice(found[0], words, incomplete=True))
         if self._request.follow:
             await self._follow(targets, tasks)
         else:
@@ -92,12 +92,12 @@ class LogRelay:
 
         async def follow(task: objects.Task, task_status: trio.TaskStatus[None]) -> None:
             task_status.started()
-            await self._log(task, tail_lines, self._pass_on, follow=True)
+            await self._log(task, tail_lines, self._forward, follow=True)
 
         async with trio.open_nursery() as nursery:
             while True:
                 # Tasks with no output shown yet go first, in case the caller's stream quota runs out.
-                for task in sorted(tasks, key=lambda each: each.meta.id in self._places):
+                for task in sorted(tasks, key=lambda each: each.meta.id in self._positions):
                     if task.meta.id not in following:
                         following.add(task.meta.id)
                         await nursery.start(follow, task)
@@ -113,7 +113,7 @@ class LogRelay:
                 following &= {task.meta.id for task in tasks}
                 tasks, tail_lines = tasks[-TASKS_MAX:], -1
 
-    async def _pass_on(self, chunk: host.LogChunk) -> None:
+    async def _forward(self, chunk: host.LogChunk) -> None:
         if chunk.lines:
             async with self._lock:
                 await self._send(chunk)
@@ -128,21 +128,21 @@ class LogRelay:
                 nursery.start_soon(self._feed, task, send)
                 answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
                 words = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
-                silent = None if going_on else self._note(task, f"the log ends here: {words}", incomplete=True)
+                silent = None if going_on else self._notice(task, f"the log ends here: {words}", incomplete=True)
                 sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
             await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
         if self._gone:
             logs = "the log of a task that has ended is" if len(self._gone) == 1 else "the logs of ended tasks are"
-            await self._send(self._note(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
+            await self._send(self._notice(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
 
     async def _send_merged(self, chunk: host.LogChunk) -> None:
         if self._request.follow:
-            self._note_place(chunk)
+            self._record_position(chunk)
         await self._send(chunk)
 
-    def _note_place(self, chunk: host.LogChunk) -> None:
-        place = self._places.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
+    def _record_position(self, chunk: host.LogChunk) -> None:
+        place = self._positions.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
         for line in chunk.lines:
             if line.unix_ns:
                 place.is_new(line)
@@ -152,10 +152,10 @@ class LogRelay:
             async with channel:
                 await self._log(task, self._request.tail_lines, channel.send, follow=False)
 
-    async def _log(self, task: objects.Task, tail_lines: int, forward_to: PassOn, *, follow: bool) -> None:
+    async def _log(self, task: objects.Task, tail_lines: int, forward_to: SendChunk, *, follow: bool) -> None:
         """Relays one task's log until it ends. When following, reconnects after restarts of its host's daemon."""
         request = self._request
-        place = self._places.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
+        place = self._positions.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
         ask = host.ReadLogRequest(
             task_id=task.meta.id,
             follow=follow,
@@ -168,7 +168,7 @@ class LogRelay:
         if self._search is not None:
             ask.search.CopyFrom(request.search)
         lost_s, said = 0.0, False
-        self._go_on(ask, place)
+        self._resume(ask, place)
         while True:
             refused, heard = await self._read(task, ask, place, forward_to)
             if refused is None:
@@ -181,18 +181,18 @@ class LogRelay:
             if request.follow and not follow and not ended(task):
                 return  # the error is reported later, when the log is followed
             if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
-                await forward_to(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
+                await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if heard:
                 lost_s, said = 0.0, False
-            elif lost_s >= OUTAGE_SAID_S and not said:
-                await forward_to(self._note(task, f"{refused.message}; the log goes on when its host answers again"))
+            elif lost_s >= OUTAGE_NOTICE_S and not said:
+                await forward_to(self._notice(task, f"{refused.message}; the log goes on when its host answers again"))
                 said = True
             await trio.sleep(FOLLOW_POLL_S)
             lost_s += FOLLOW_POLL_S
-            self._go_on(ask, place)
+            self._resume(ask, place)
 
-    def _go_on(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
+    def _resume(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
         """Updates the request to resume after `place`, if anything was read or searched before."""
         read_unix_ms = place.begin_again()
         if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(ask.task_id)):
@@ -201,7 +201,7 @@ class LogRelay:
         if read_unix_ms is not None:
             ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
 
-    def _note(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
+    def _notice(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
         """Returns a notice for the operator, as a log line without a time."""
         line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
         chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
@@ -215,7 +215,7 @@ class LogRelay:
         return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
 
     async def _read(
-        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: PassOn
+        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: SendChunk
     ) -> tuple[Refused | None, bool]:
         """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
         heard, held = False, ExitStack()

@@ -13,7 +13,7 @@ from runtime.logs.searching import Searches
 
 LOG_LINES_MAX = 500  # in one message
 LOG_BYTES_MAX = 64 << 10  # in one message; may be exceeded by one line or group
-BEAT_S = 1.0  # heartbeat interval: distinguishes a queued search from a dead host
+HEARTBEAT_S = 1.0  # heartbeat interval: distinguishes a queued search from a dead host
 
 
 async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogRequest, send: Send) -> None:
@@ -39,7 +39,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
             await answer(lines, step.scanned_unix_ns)
 
     async def beat() -> None:
-        while not await _within(BEAT_S, over):
+        while not await _within(HEARTBEAT_S, over):
             await answer([])
 
     over = trio.Event()

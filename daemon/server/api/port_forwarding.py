@@ -23,24 +23,24 @@ class Forwarding:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._going_on = 0
+        self._connection_count = 0
 
     async def serve(self, start: ForwardStart, receive: Receive, send: Send) -> None:
         """Forwards data until both sides have finished or one disconnects. Raises Refused, NotFound."""
-        if self._going_on >= CONNECTIONS_MAX:
+        if self._connection_count >= CONNECTIONS_MAX:
             raise Refused(f"the task's host forwards {CONNECTIONS_MAX} connections already", Kind.EXHAUSTED)
         if not 0 < start.port < 1 << 16:
             raise Refused(f"{start.port} is no port", Kind.INVALID)
-        self._going_on += 1
+        self._connection_count += 1
         try:
             async with await self._connect(start) as stream:
                 await send(ForwardOutput(connected=start.task_id))
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_down, stream, send)
-                    if not await _up(stream, receive):
+                    nursery.start_soon(_copy_to_client, stream, send)
+                    if not await _copy_to_task(stream, receive):
                         nursery.cancel_scope.cancel()
         finally:
-            self._going_on -= 1
+            self._connection_count -= 1
 
     async def _connect(self, start: ForwardStart) -> trio.SocketStream:
         process_id = await self._runtime.first_process(start.task_id)
@@ -58,7 +58,7 @@ class Forwarding:
         return stream
 
 
-async def _up(stream: trio.SocketStream, receive: Receive) -> bool:
+async def _copy_to_task(stream: trio.SocketStream, receive: Receive) -> bool:
     """Copies data from the client to the task. Returns False if either side broke off."""
     while True:
         message: ForwardInput | None = await receive()
@@ -73,7 +73,7 @@ async def _up(stream: trio.SocketStream, receive: Receive) -> bool:
             return False
 
 
-async def _down(stream: trio.SocketStream, send: Send) -> None:
+async def _copy_to_client(stream: trio.SocketStream, send: Send) -> None:
     try:
         while data := await stream.receive_some(CHUNK_BYTES):
             await send(ForwardOutput(data=data))

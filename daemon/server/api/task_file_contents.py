@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import content_of
-from daemon.state.files import words_of
+from daemon.state.files import format_file_mount
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
@@ -28,6 +28,8 @@ def read_contents(
     for mount in spec_of(task).container.files:
         file = store.get(objects.TaskFile, mount.file_id)
         if file is None:
-            raise Refused(f"{words_of(mount)} is no longer in the cluster; deploy the app again", Kind.NOT_FOUND)
+            raise Refused(
+                f"{format_file_mount(mount)} is no longer in the cluster; deploy the app again", Kind.NOT_FOUND
+            )
         reply.files.add(file_id=mount.file_id, content=content_of(file, cluster_id, cluster_key))
     return reply

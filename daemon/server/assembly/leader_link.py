@@ -45,7 +45,7 @@ class LeaderLink:
             agent,
             node_id,
             peers,
-            self._open_line,
+            self._open_transport,
             self._known,
             lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.witnesses())],
             self._wait_changed,
@@ -77,7 +77,7 @@ class LeaderLink:
             self._moved.note(place)
 
     def _known(self) -> Leader | None:
-        return self._moved.better(self._voter.leader() if self._voter is not None else None)
+        return self._moved.resolve(self._voter.leader() if self._voter is not None else None)
 
     async def _wait_changed(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -86,9 +86,9 @@ class LeaderLink:
             await self._moved.wait_changed()
             nursery.cancel_scope.cancel()
 
-    def _open_line(self, to: Leader) -> Transport:
+    def _open_transport(self, to: Leader) -> Transport:
         if self._voter is not None and to.node_id == self._node_id:
-            return LocalTransport(self._voter.serve_own_session, self._voter.leadership.answer_pulse)
+            return LocalTransport(self._voter.serve_own_session, self._voter.leadership.answer_heartbeat)
         stub: Any = self._peers.host(to.node_id, to.address, to.api_port)
         return RemoteTransport(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
 

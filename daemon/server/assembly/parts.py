@@ -52,7 +52,7 @@ from daemon.network.sites.agent import TunnelAgent
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import proxy_settings
 from daemon.node.host.description import own_permissions
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.saved_view import SavedView
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import Identity
@@ -71,7 +71,7 @@ from daemon.server.assembly.leader_link import LeaderLink
 from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
 from daemon.workloads.images.pulls import ImagePulls
-from daemon.workloads.images.transfer_limits import Intake
+from daemon.workloads.images.transfer_limits import TransferLimiter
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.objects_pb2 import Cluster
 from proto.process import clock
@@ -117,11 +117,11 @@ class Parts:
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()
-        self.network = network = machine.network(voter.leadership.answer_pulse if voter is not None else None)
+        self.network = network = machine.network(voter.leadership.answer_heartbeat if voter is not None else None)
         self.volumes = volumes = machine.volumes()
         node_id = identity.node_id
 
-        room = Room(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
+        room = ImageSpace(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
         self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
@@ -181,7 +181,7 @@ class Parts:
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(
-            proxy_settings(config), node_id, view, reports, sources, machine.proxy, self._copies("proxy")
+            proxy_settings(config), node_id, view, reports, sources, machine.proxy, self._secret_cache("proxy")
         )
 
         holds = machine.holds()
@@ -206,7 +206,12 @@ class Parts:
             self.volumes,
             images,
             SecretAgent(
-                self.machine.secret_files(), view, self.peers, self.places.voters, own_files, self._copies("tasks")
+                self.machine.secret_files(),
+                view,
+                self.peers,
+                self.places.voters,
+                own_files,
+                self._secret_cache("tasks"),
             ),
             ProjectFilesAgent(runtime, images, self.volumes, view, config.host.state_folder),
             view,
@@ -221,9 +226,9 @@ class Parts:
             self.restore_gate,
         )
 
-    def _build_voter_parts(self, voter: VoterContext, room: Room) -> VoterParts:
+    def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
         state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs
-        intake = Intake(voter.store, room, state_folder / INCOMING)
+        intake = TransferLimiter(voter.store, room, state_folder / INCOMING)
         return VoterParts(
             voter,
             EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # removed when the host leaves
@@ -234,7 +239,7 @@ class Parts:
             ScheduledBackups(self.config.backup, voter.member, self.identity, self.file_archives, clock.unix_ms),
         )
 
-    def _copies(self, name: str) -> secret_cache.SecretCache:
+    def _secret_cache(self, name: str) -> secret_cache.SecretCache:
         folder = self.config.host.state_folder / secret_cache.FOLDER / name
         return secret_cache.SecretCache(folder, private_key_pem(self.identity.key))
 

@@ -11,8 +11,8 @@ from daemon.agent.session.connection import Leader
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import Identity, KnownNode
-from daemon.node.identity.own_address import present_address
-from daemon.node.known_peers import believe_session
+from daemon.node.identity.own_address import current_address
+from daemon.node.known_peers import adopt_session_peers
 from daemon.operations.join.client import known_node
 from proto import objects_pb2 as objects
 from proto.process import beat
@@ -40,7 +40,7 @@ class VoterDirectory:
         # Lazy, since this runs at each heartbeat and `others` is needed only after an address change.
         viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
         others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))
-        return present_address(self._sockets, self._config.host.advertise_address, membership.address, others)
+        return current_address(self._sockets, self._config.host.advertise_address, membership.address, others)
 
     def leader_of(self, member: Member) -> Leader | None:
         """Returns the leader according to Raft, or None."""
@@ -77,7 +77,7 @@ class VoterDirectory:
             nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]
             own = self._view.node(self._identity.node_id)
             if member is not None:
-                believe_session(member, self._view.nodes)
+                adopt_session_peers(member, self._view.nodes)
             if nodes and nodes != remembered:
                 try:
                     name = own.meta.name if own is not None else None

@@ -9,10 +9,10 @@ from typing import Protocol
 
 import trio
 
-from daemon.monitoring.doctor.cluster_check import ClusterCheck, alone
+from daemon.monitoring.doctor.cluster_check import ClusterCheck, single_host_reply
 from daemon.monitoring.doctor.findings.builders import error
 from daemon.monitoring.doctor.host_check import HostCheck
-from daemon.node.config.checks import labels_in
+from daemon.node.config.checks import parse_labels
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.description import fairway_version
@@ -25,7 +25,7 @@ from daemon.node.identity.network_settings import VXLAN_PORT
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Receive
 from daemon.operations.join.auto_join import POLL_INTERVAL_S, AutoJoin
-from daemon.operations.join.client import cas_at, join_cluster
+from daemon.operations.join.client import fetch_ca_fingerprints, join_cluster
 from daemon.operations.join.earlier_state import EarlierState
 from daemon.operations.join.initialise import initialise
 from daemon.server.api.admin_contexts import create_context
@@ -87,7 +87,7 @@ class Membership(Protocol):
 
 logger = logging.getLogger(__name__)
 
-_INSIDE = ("starting", "member")  # phases
+_MEMBER_PHASES = ("starting", "member")  # phases
 START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
 
@@ -135,7 +135,7 @@ class LocalApi:
 
     async def _join_as_new(self, request: control.JoinClusterRequest) -> control.JoinClusterReply:
         await self._require_free_ports("join")
-        await trio.to_thread.run_sync(self._lost.make_way)
+        await trio.to_thread.run_sync(self._lost.prepare_replacement)
         if self._config.join.addresses:
             await trio.to_thread.run_sync(self._membership.earlier.claim_key)
         if await trio.to_thread.run_sync(self._lost.is_lost):
@@ -145,12 +145,12 @@ class LocalApi:
 
     async def keep_joining(self) -> None:
         """Joins through `[join] addresses` whenever this host is in no cluster, until cancelled."""
-        await self._auto_join.run(self._wait_outside, self._join_by_itself)
+        await self._auto_join.run(self._wait_not_member, self._join_automatically)
 
-    async def _wait_outside(self) -> str:
+    async def _wait_not_member(self) -> str:
         while True:
             async with self._changing:  # do not mistake a running command's files for an earlier state
-                if self._membership.phase not in _INSIDE:
+                if self._membership.phase not in _MEMBER_PHASES:
                     return await trio.to_thread.run_sync(self._obstacle)
             await self._membership.wait_left()
             await trio.sleep(POLL_INTERVAL_S)
@@ -158,10 +158,10 @@ class LocalApi:
     def _obstacle(self) -> str:
         return self._lost.damage or self._membership.earlier.obstacle()
 
-    async def _join_by_itself(self, request: control.JoinClusterRequest) -> None:
+    async def _join_automatically(self, request: control.JoinClusterRequest) -> None:
         async with self._changing:
             obstacle = await trio.to_thread.run_sync(self._obstacle)
-            if obstacle or self._membership.phase in _INSIDE:
+            if obstacle or self._membership.phase in _MEMBER_PHASES:
                 return  # an operator was quicker
             reply = await self._join_as_new(request)
         logger.info("this host has joined the cluster %s by %s", reply.cluster_name, request.address)
@@ -170,7 +170,7 @@ class LocalApi:
 
     def _add_labels(self, labels: MutableMapping[str, str]) -> None:
         """Adds the labels from the configuration. Those already in `labels` take precedence."""
-        labels.update({**labels_in(self._config.join.labels), **labels})
+        labels.update({**parse_labels(self._config.join.labels), **labels})
 
     async def _join(
         self, request: control.JoinClusterRequest, before_saving: Callable[[], None] = lambda: None
@@ -192,7 +192,9 @@ class LocalApi:
             return True
         try:  # the token may be from after a rotation that this host has missed
             port, sockets = self._config.join.port, self._machine.sockets
-            return own[-1] in await cas_at(request.address, port, request.token, clock.unix_ms(), sockets)
+            return own[-1] in await fetch_ca_fingerprints(
+                request.address, port, request.token, clock.unix_ms(), sockets
+            )
         except Refused:
             return False
 
@@ -218,7 +220,7 @@ class LocalApi:
         self, request: contexts.CreateContextRequest, _caller: Caller
     ) -> contexts.CreateContextReply:
         await self._require_settled("create a context")
-        voter = self._member("create a context").voter
+        voter = self._require_member("create a context").voter
         if voter is None:
             raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
         return await create_context(voter, request)
@@ -228,12 +230,12 @@ class LocalApi:
         if parts is not None and parts.voter is not None:
             return await ClusterCheck(parts.voter, parts.doctor).ask(request.hosts_max)
         if parts is not None:
-            return alone(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
+            return single_host_reply(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
         examined, name = await HostCheck(self._machine.system, None, list).examine(), self._machine.system.hostname()
         if await trio.to_thread.run_sync(self._lost.is_lost):
             lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
-            return alone(examined, name, member=False, why=lost)
-        return alone(examined, name, member=False)
+            return single_host_reply(examined, name, member=False, why=lost)
+        return single_host_reply(examined, name, member=False)
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         async with self._changing:
@@ -330,13 +332,13 @@ class LocalApi:
             )
 
     async def list_own_images(self, request: control.ListImagesRequest, _caller: Caller) -> control.ListImagesReply:
-        parts = self._member("list images")
+        parts = self._require_member("list images")
         return await own_images(
             parts.runtime, parts.view.images, parts.identity.node_id, with_project_files=request.all
         )
 
     async def read_own_space(self, request: garbage.ReadSpaceRequest, _caller: Caller) -> garbage.HostSpace:
-        parts = self._member("read what is on the disks", request.nodes)
+        parts = self._require_member("read what is on the disks", request.nodes)
         reply = await parts.garbage.space(request.items)
         reply.node = parts.identity.membership.node_name
         return reply
@@ -344,12 +346,12 @@ class LocalApi:
     async def collect_own_garbage(
         self, request: garbage.CollectGarbageRequest, _caller: Caller
     ) -> garbage.CollectedGarbage:
-        parts = self._member("prune", request.nodes)
+        parts = self._require_member("prune", request.nodes)
         reply = await parts.garbage.collect(request, alone=True)
         reply.node = parts.identity.membership.node_name
         return reply
 
-    def _member(self, what: str, nodes: Collection[str] = ()) -> Parts:
+    def _require_member(self, what: str, nodes: Collection[str] = ()) -> Parts:
         """Returns this member's components. Raises Refused without a cluster, or if `nodes` names another host."""
         parts = self._membership.parts
         if parts is None:
@@ -370,12 +372,12 @@ class LocalApi:
         parts = self._membership.parts
         if parts is not None:
             _describe_member(reply, parts)
-        elif reply.phase not in _INSIDE and (self._config.join.addresses or self._membership.copy_problem):
+        elif reply.phase not in _MEMBER_PHASES and (self._config.join.addresses or self._membership.copy_problem):
             reply.auto_join = True
             reply.message = (
                 f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
             )
-        outside = parts is None and reply.phase not in _INSIDE and not self._membership.copy_problem
+        outside = parts is None and reply.phase not in _MEMBER_PHASES and not self._membership.copy_problem
         if outside and (lost := await trio.to_thread.run_sync(self._lost.problem)):
             reply.identity_lost = True
             waits = "" if self._lost.damage else reply.message

@@ -15,10 +15,10 @@ from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.identity import IdentityBroken
 from daemon.node.rpc.service import Receive
-from daemon.operations.backup.cluster.in_place import Place, find_place, return_to
+from daemon.operations.backup.cluster.in_place import FormerNode, find_former_node, restore_permissions
 from daemon.operations.backup.cluster.recover import plan_recovery, survivor
 from daemon.operations.backup.cluster.restore import restored
-from daemon.operations.backup.cluster.target_access import OF_A_FILE
+from daemon.operations.backup.cluster.target_access import FILE_ORIGIN
 from daemon.operations.backup.data.stored_state import StoredState
 from daemon.operations.backup.data.targets import checked_access
 from daemon.server.assembly.parts import Parts
@@ -67,7 +67,7 @@ class LocalDisaster:
         try:
             await trio.to_thread.run_sync(lambda: folder.mkdir(mode=0o700, parents=True, exist_ok=True))
             with tempfile.TemporaryFile(dir=folder) as file:
-                request = await _received(receive, file)
+                request = await _receive_backup(receive, file)
                 source = None
                 if request.HasField("source"):
                     source = StoredState(self._machine.repository, checked_access(request.source), folder)
@@ -83,12 +83,12 @@ class LocalDisaster:
                     clock.unix_ms(),
                     tunnel_mac,
                     self._machine.sockets,
-                    source.origin if source is not None else OF_A_FILE,
+                    source.origin if source is not None else FILE_ORIGIN,
                 )
                 made.reply.plan.lost.extend(warnings)
                 made.reply.plan.next.extend(source.warnings if source is not None else ())
                 if place is not None:
-                    return_to(place, made.store, made.identity.node_id, made.now_unix_ms)
+                    restore_permissions(place, made.store, made.identity.node_id, made.now_unix_ms)
                 if request.plan_only:
                     return control.RestoreReply(plan=made.reply.plan, cluster_name=made.reply.cluster_name)
                 in_place = self._membership.parts is not None
@@ -104,7 +104,7 @@ class LocalDisaster:
 
     async def _prepare_in_place(
         self, request: control.RestoreRequest, backup: BinaryIO
-    ) -> tuple[Place | None, list[str]]:
+    ) -> tuple[FormerNode | None, list[str]]:
         """Returns this host's place in the backup (None if new) and data-loss warnings. Raises Refused, OSError."""
         parts, lost = self._membership.parts, self._membership.lost_identity
         if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost.is_lost)):
@@ -113,12 +113,12 @@ class LocalDisaster:
             silent, membership = await require_no_other_state(parts, "restore"), parts.identity.membership
             request.address = request.address or parts.places.own_address()
             place = await trio.to_thread.run_sync(
-                find_place, request, backup, membership.node_name, membership.cluster_id
+                find_former_node, request, backup, membership.node_name, membership.cluster_id
             )
             return place, [silent_voters_warning(silent)] if silent else []
         if await trio.to_thread.run_sync(lost.is_lost):
-            await trio.to_thread.run_sync(lost.make_way)
-            return await trio.to_thread.run_sync(lambda: find_place(request, backup, lost.name(), "")), []
+            await trio.to_thread.run_sync(lost.prepare_replacement)
+            return await trio.to_thread.run_sync(lambda: find_former_node(request, backup, lost.name(), "")), []
         return None, []
 
     def _replace_state(self, in_place: bool, write: Callable[[], None]) -> None:
@@ -140,7 +140,7 @@ class LocalDisaster:
             return control.RecoverReply(plan=plan)
         alone = survivor(parts.voter, clock.unix_ms())
         try:
-            await self._membership.reenter(lambda: trio.to_thread.run_sync(alone.go_on_alone, request.last_index))
+            await self._membership.reenter(lambda: trio.to_thread.run_sync(alone.become_sole_voter, request.last_index))
         except (OSError, MemberFault) as error:
             raise Refused(f"not recovered: {error}", Kind.NOT_POSSIBLE) from error
         message = f"This host is the only voter now. The state as it was before is kept in {alone.kept}."
@@ -155,7 +155,7 @@ async def _load_files(parts: Parts, backup: BinaryIO) -> None:
         logger.error("the files of projects in the backup could not be stored: %s", error)
 
 
-async def _received(receive: Receive, file: BinaryIO) -> control.RestoreRequest:
+async def _receive_backup(receive: Receive, file: BinaryIO) -> control.RestoreRequest:
     """Writes the streamed data to `file`, and returns the first message without its data."""
     first: control.RestoreRequest | None = None
     size_bytes = 0

@@ -45,7 +45,7 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     with trio.move_on_after(LEADER_S_MAX):
         while True:
             if voter is not None and voter.leadership.current is not None:
-                await _let_another_lead(voter)
+                await _transfer_leadership(voter)
             try:
                 message = await _ask_leader(parts, request)
             except Refused as refused:
@@ -77,7 +77,7 @@ async def _leave_without_state(parts: Parts, voter: VoterContext, request: leavi
     return "It had lost the cluster's state, so no other host was told. Its volumes stay."
 
 
-async def _let_another_lead(voter: VoterContext) -> None:
+async def _transfer_leadership(voter: VoterContext) -> None:
     """Transfers leadership. If this host has the only vote, as with two hosts, it first gives another host one."""
     status = voter.member.status()
     if len(status.voters) == 1:

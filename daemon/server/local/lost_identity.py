@@ -40,7 +40,7 @@ class LostIdentity:
 
     def is_lost(self) -> bool:
         """Returns whether a host outside any cluster lost its identity. One that left has no saved view."""
-        return bool(self.damage) or (self._state / saved_view.WHOLE_FILE).exists()
+        return bool(self.damage) or (self._state / saved_view.SNAPSHOT_FILE).exists()
 
     def problem(self) -> str:
         """Returns the cause and how to recover, or "" unless `is_lost`."""
@@ -61,7 +61,7 @@ class LostIdentity:
             return own.meta.name
         return self._config.host.name or node_name_from_hostname(self._machine.system.hostname())
 
-    def make_way(self) -> None:
+    def prepare_replacement(self) -> None:
         """Prepares for a new identity. A readable key is kept, and with it the node id. Raises OSError."""
         if not self.damage:
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from daemon.state.images import scope_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -24,7 +24,7 @@ async def own_images(
     try:
         held = await runtime.images.list()
     except RuntimeFailure as error:
-        raise refused(error) from error
+        raise as_refusal(error) from error
     of_tenants: dict[str, list[objects.Image]] = {}
     for each in known:
         if each.meta.tenant:

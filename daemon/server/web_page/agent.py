@@ -29,13 +29,13 @@ from spec.http.service import WEB_PAGE_CONDITION
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S_MIN, LOOK_INTERVAL_S_MAX = 2.0, 60.0
+POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 2.0, 60.0
 IDENTITY_RENEWED_AFTER_MS = 3_600_000
 BACK_OFF_S_MIN, BACK_OFF_S_MAX = 0.5, 30.0
 STEADY_S = 10.0  # after which a process counts as working
 
 
-class _Place(NamedTuple):
+class _Binding(NamedTuple):
     """Holds the settings that cannot change without restarting the process."""
 
     host: str
@@ -56,23 +56,23 @@ class WebPageAgent:
     async def run(self) -> None:
         """Starts, restarts and stops the process as the settings change, until cancelled."""
         while True:
-            place = self._place()
+            place = self._binding()
             async with trio.open_nursery() as nursery:
                 if place is not None:
-                    nursery.start_soon(self._keep, place)
-                while self._place() == place:
+                    nursery.start_soon(self._supervise, place)
+                while self._binding() == place:
                     await self._voter.store.changed(self._voter.store.revision)
                 nursery.cancel_scope.cancel()
             self._report("")
 
-    def _place(self) -> _Place | None:
+    def _binding(self) -> _Binding | None:
         store = self._voter.store
         host = next((each.web_page.host for each in store.table(objects.Cluster)), "")
         node = store.get(objects.Node, self._voter.identity.node_id)
         address = node.network.tunnel_address if node is not None else ""
-        return _Place(host, address) if host and address else None
+        return _Binding(host, address) if host and address else None
 
-    async def _keep(self, place: _Place) -> None:
+    async def _supervise(self, place: _Binding) -> None:
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
 
         async def note_steady() -> None:
@@ -91,10 +91,10 @@ class WebPageAgent:
             self._report(problem)
             await trio.sleep(backoff.next())
 
-    async def _orders(self, place: _Place) -> AsyncGenerator[WebPageOrder, None]:
+    async def _orders(self, place: _Binding) -> AsyncGenerator[WebPageOrder, None]:
         store, sent = self._voter.store, None
         signer_pem, signed_unix_ms, identity_pem = b"", 0, b""
-        while self._place() == place:
+        while self._binding() == place:
             revision, cluster, identity = store.revision, cluster_of(store), self._voter.identity
             is_old = abs(clock.unix_ms() - signed_unix_ms) > IDENTITY_RENEWED_AFTER_MS
             if is_old or signer_pem != cluster.ca_certificate_pem:
@@ -118,8 +118,8 @@ class WebPageAgent:
             )
             if order != sent:
                 yield (sent := order)
-            await trio.sleep(LOOK_INTERVAL_S_MIN)
-            with trio.move_on_after(LOOK_INTERVAL_S_MAX):
+            await trio.sleep(POLL_INTERVAL_S_MIN)
+            with trio.move_on_after(POLL_INTERVAL_S_MAX):
                 await store.changed(revision)
 
     def _report(self, problem: str) -> None:

@@ -12,7 +12,7 @@ from copy import deepcopy
 from ipaddress import IPv4Network, ip_network
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.identity.address_pools import Reached, network_text
+from daemon.node.identity.address_pools import RoutedNetwork, network_text
 from daemon.node.identity.network_settings import read_pool
 from daemon.state.draft import Draft
 from daemon.state.leases import FLOATING_PREFIX, block_count
@@ -47,7 +47,7 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
 
 
 def plan_grow_pools(
-    draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[Reached]]
+    draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[RoutedNetwork]]
 ) -> GrowPoolsReply:
     """Grows the pools. `reached` holds the routed networks of each host that answered, by node id. Raises Refused."""
     before, after = next(iter(draft.store.table(objects.Cluster))), grown(draft.store, request)

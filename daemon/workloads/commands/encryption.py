@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.leader.encryption.plan import KEY_AGE_MS_MIN, goal_of, way_of
+from daemon.leader.encryption.plan import KEY_AGE_MS_MIN, mode_of, target_epoch
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from proto import control_pb2 as control
@@ -28,5 +28,5 @@ def plan_update_encryption(draft: Draft, request: control.UpdateEncryptionReques
                 Kind.NOT_POSSIBLE,
             )
         # A rotation that is already in progress satisfies the request.
-        if way_of(after.encryption).sending == goal_of(after, after.encryption.sending_since_unix_ms):
+        if mode_of(after.encryption).sending == target_epoch(after, after.encryption.sending_since_unix_ms):
             after.encryption.rotation_asked = True

@@ -10,7 +10,7 @@ from daemon.node.ids import id_of
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
-from daemon.state.tasks import after_end, ended, named_volumes, succeeded, wanted
+from daemon.state.tasks import ended, named_volumes, next_restart, succeeded, wanted
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -35,14 +35,14 @@ def settle_runs(before: objects.Service, after: objects.Service) -> None:
         after.scheduled_to_unix_ms = after.next_run_unix_ms = 0
 
 
-def failed_before(service: objects.Service, tasks: Iterable[objects.Task]) -> list[str]:
+def rerun_reasons(service: objects.Service, tasks: Iterable[objects.Task]) -> list[str]:
     """Returns why an unchanged deploy reruns a failed job or one-shot service, which others may be waiting for."""
     if is_job(service.spec):
         runs = [run for run in service.runs if run.generation == service.generation]
         failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
         return ["its last run has failed"] if failed and not service.spec.HasField("schedule") else []
     over = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
-    given_up = any(not succeeded(task) and after_end(task, 0) is None for task in over)
+    given_up = any(not succeeded(task) and next_restart(task, 0) is None for task in over)
     return ["its last task has failed"] if given_up else []
 
 
@@ -81,8 +81,8 @@ def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOn
             f"use `fairway exec {name}`",
             Kind.NOT_POSSIBLE,
         )
-    once = once_of(service, identifier)
-    once.spec.CopyFrom(spec_once(spec_of_slot(service.spec, slot)))
+    once = one_off_service(service, identifier)
+    once.spec.CopyFrom(one_off_spec(spec_of_slot(service.spec, slot)))
     container = once.spec.container
     if request.HasField("command"):
         container.command.CopyFrom(request.command)
@@ -96,7 +96,7 @@ def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOn
     return once
 
 
-def once_of(service: objects.Service, identifier: str) -> objects.Service:
+def one_off_service(service: objects.Service, identifier: str) -> objects.Service:
     """Returns a one-off service with the same image and permissions, and no spec yet."""
     once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
     short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
@@ -105,7 +105,7 @@ def once_of(service: objects.Service, identifier: str) -> objects.Service:
     return once
 
 
-def spec_once(spec: objects.ServiceSpec) -> objects.ServiceSpec:
+def one_off_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     """Derives the spec of a one-off task, which is not part of the service and is never retried."""
     once = objects.ServiceSpec(
         kind=objects.SERVICE_KIND_JOB,

@@ -18,12 +18,12 @@ from daemon.state.permissions import (
     DEVICE,
     EXPORT,
     HOST_NETWORK,
+    KIND_NAMES,
     LIMITED,
     LOG_RECEIVER,
     MOUNT,
     PRIVILEGED,
     WITH_VALUE,
-    WORDS,
     clean_path,
 )
 from daemon.state.tenants import Strictness, isolated_tenant, isolated_tenants
@@ -48,7 +48,7 @@ _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl
 def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: str = "") -> Permission:
     """Grants a permission and returns it as stored; an existing one is left unchanged. `tenant` is the one that the
     call names. Raises Refused."""
-    wanted = _settled(draft.store, request.permission, request.node, tenant)
+    wanted = _validated(draft.store, request.permission, request.node, tenant)
     knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
     wanted.delegated = knowingly and not wanted.limit and not request.admins_only
     cluster = _cluster(draft.store)
@@ -59,7 +59,7 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
     kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
     if request.admins_only:  # takes back one that was delegated
         kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
-    with_permissions(draft, [*kept, wanted])
+    set_permissions(draft, [*kept, wanted])
     if tenant:
         draft.needs(ACCESS_LEVEL)
     return wanted
@@ -73,7 +73,7 @@ def delegation_warnings(permission: Permission) -> list[str]:
     return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
 
 
-def with_permissions(draft: Draft, permissions: list[Permission]) -> None:
+def set_permissions(draft: Draft, permissions: list[Permission]) -> None:
     """Replaces the cluster's permissions. Raises Refused (EXHAUSTED)."""
     if len(permissions) > PERMISSIONS_MAX:
         raise Refused(
@@ -91,12 +91,12 @@ def with_permissions(draft: Draft, permissions: list[Permission]) -> None:
 def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = "") -> control.DisallowReply:
     """Revokes the matching permissions; running tasks continue. Raises Refused (NOT_FOUND) if none matches."""
     store = draft.store
-    wanted = _settled(store, request.permission, request.node, tenant)
+    wanted = _validated(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
     isolated = isolated_tenants(store)
-    leaving = [each for each in cluster.permissions if _is_meant(each, wanted, isolated)]
+    leaving = [each for each in cluster.permissions if _matches(each, wanted, isolated)]
     if not leaving:
-        what = " ".join(filter(None, [WORDS[wanted.kind], wanted.value]))
+        what = " ".join(filter(None, [KIND_NAMES[wanted.kind], wanted.value]))
         raise Refused(
             f"there is no permission for {what} with these options; `fairway allow ls` lists permissions",
             Kind.NOT_FOUND,
@@ -104,7 +104,7 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
     names = _names(store)
     removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
     kept = [each for each in cluster.permissions if each not in leaving]
-    with_permissions(draft, kept)
+    set_permissions(draft, kept)
     return control.DisallowReply(removed=removed)
 
 
@@ -138,13 +138,13 @@ def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
         yield Permission(kind=HOST_NETWORK)
 
 
-def _settled(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
+def _validated(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
     """Validates a requested permission and returns it in its stored form."""
-    if asked.kind not in WORDS:
+    if asked.kind not in KIND_NAMES:
         raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
     found = Permission(kind=asked.kind, read_only=asked.read_only and asked.kind == MOUNT, limit=asked.limit)
     if asked.limit and asked.kind not in (*LIMITED, ADDRESS):
-        raise Refused(f"{WORDS[asked.kind]} always needs a permission, so it needs no limit")
+        raise Refused(f"{KIND_NAMES[asked.kind]} always needs a permission, so it needs no limit")
     if asked.kind in WITH_VALUE and not asked.limit:
         found.value = _value(asked)
     if node and asked.kind == ADDRESS:
@@ -198,7 +198,7 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
 
 
-def _is_meant(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
+def _matches(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
     """Returns whether a permission matches `wanted`, whose empty fields match anything except isolated tenants."""
     return (
         (permission.kind, permission.value, permission.limit) == (wanted.kind, wanted.value, wanted.limit)

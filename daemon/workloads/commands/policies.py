@@ -43,7 +43,7 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
     table = store.table(objects.Policy)
     changed: dict[int, objects.Policy] = {}
     for index, asked in enumerate(request.policies):
-        wanted = _complete(asked)
+        wanted = _operator_fields(asked)
         key = (wanted.meta.tenant, wanted.meta.name)
         findings = Findings()
         check_policy(wanted, At(findings))
@@ -96,7 +96,7 @@ def plan_remove_policy(draft: Draft, text: str) -> objects.Policy:
     return policy
 
 
-def _complete(asked: objects.Policy) -> objects.Policy:
+def _operator_fields(asked: objects.Policy) -> objects.Policy:
     """Returns a copy with only the fields that an operator may set."""
     meta = objects.Meta(name=asked.meta.name, tenant=asked.meta.tenant or DEFAULT_TENANT, labels=asked.meta.labels)
     found = objects.Policy(meta=meta, selects=asked.selects, dry_run=asked.dry_run)

@@ -8,7 +8,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import check_written_quota
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
-from daemon.state.quota import Use, amount_text, format_amount, quota_of, use_by
+from daemon.state.quota import Use, amount_text, format_amount, quota_of, requested_use
 from daemon.state.services import is_job, slots_of
 from daemon.state.usage import Holdings, usage_of
 from proto import control_pb2 as control
@@ -100,7 +100,7 @@ def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
     count = len(slots_of(objects.Service(spec=spec), nodes))
     if is_job(spec) and spec.job.parallelism:
         count = min(count, spec.job.parallelism)
-    return Use._make(count * amount for amount in use_by(spec.resources))
+    return Use._make(count * amount for amount in requested_use(spec.resources))
 
 
 def _view(held: Holdings, tenant: objects.Tenant) -> control.QuotaView:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from daemon.leader.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, left_alone, planned_moves
+from daemon.leader.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, planned_moves, why_unmovable
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from daemon.state.draft import Draft
@@ -36,7 +36,7 @@ def plan_rebalance(
         _check(request.settings)
         after.rebalance.CopyFrom(request.settings)
     elif request.stop:
-        _say(after.rebalancing, asked=False)
+        _set_requested(after.rebalancing, asked=False)
     elif not request.status_only:
         service_id = service.meta.id if service is not None else ""
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
@@ -47,7 +47,7 @@ def plan_rebalance(
         reply.more = not complete
         reply.left_alone.extend(_left_alone(trial, services, nodes))
         if (reply.moves or reply.more) and not request.plan_only:
-            _say(after.rebalancing, asked=True)
+            _set_requested(after.rebalancing, asked=True)
             after.rebalancing.moves = 0
             after.rebalancing.service_id = service_id
             after.rebalancing.target = name_in_cluster(service) if service is not None else ""
@@ -59,7 +59,7 @@ def plan_rebalance(
     return reply
 
 
-def _say(state: objects.Rebalancing, asked: bool) -> None:
+def _set_requested(state: objects.Rebalancing, asked: bool) -> None:
     state.asked, state.target, state.service_id = asked, "", ""
 
 
@@ -79,5 +79,5 @@ def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
 
 def _left_alone(draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node]) -> Iterator[str]:
     for service in services:
-        if why := left_alone(draft, service, nodes):
+        if why := why_unmovable(draft, service, nodes):
             yield f"{name_in_cluster(service)}: {why}"

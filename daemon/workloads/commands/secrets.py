@@ -120,7 +120,7 @@ def plan_create_file(
     if newest is not None and not prepared.meta.labels:
         prepared.meta.labels.update(newest.meta.labels)
     made = _created(draft, prepared, newest, "")
-    reply.file.CopyFrom(shown(made))
+    reply.file.CopyFrom(redacted(made))
     if newest is not None and not request.keep_services:
         reply.services.extend(_move_services(draft, made, newest.version))
     return reply
@@ -184,7 +184,7 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
             )
     for file in versions:
         draft.delete(file)
-    return shown(versions[-1])
+    return redacted(versions[-1])
 
 
 def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[control.FileView]:
@@ -204,7 +204,7 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
             if file.kind == kind and (key not in newest or newest[key].version < file.version):
                 newest[key] = file
         found = [newest[key] for key in sorted(newest)]
-    return [control.FileView(file=shown(file, content=bool(name)), services=users_of(store, file)) for file in found]
+    return [control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in found]
 
 
 def users_of(store: Store, file: objects.TaskFile) -> list[str]:
@@ -216,7 +216,7 @@ def users_of(store: Store, file: objects.TaskFile) -> list[str]:
     )
 
 
-def shown(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
+def redacted(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
     """Returns a copy for operators: a config with its content if requested, a secret never with its content."""
     copy = deepcopy(file)
     for name in ("sealed", "fingerprint") if content else ("sealed", "fingerprint", "content"):

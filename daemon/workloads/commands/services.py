@@ -9,7 +9,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
-from daemon.state.services import Part, called, external_ids, follows_hosts, is_job
+from daemon.state.services import Part, external_ids, external_name, is_global, is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -25,11 +25,11 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
             f"service {service.app}/{service.meta.name} is being removed; deploy its app again to have it back",
             Kind.NOT_POSSIBLE,
         )
-    if follows_hosts(service.spec) or is_job(service.spec):
+    if is_global(service.spec) or is_job(service.spec):
         how = "its completions are" if is_job(service.spec) else "the number of its tasks is"
         why = (
             f"{how} determined by the hosts"
-            if follows_hosts(service.spec)
+            if is_global(service.spec)
             else f"{how} set in the Compose file: change it there and deploy"
         )
         raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
@@ -115,7 +115,8 @@ def check_removable(store: Store, app: objects.App, parts: Iterable[Part]) -> No
         if user and not user.startswith(f"{app.meta.name}/"):
             what = "network" if isinstance(part, objects.Network) else "volume"
             raise Refused(
-                f"app {app.meta.name} cannot be removed: service {user} uses its {what} {called(part)}; remove that "
+                f"app {app.meta.name} cannot be removed: service {user} uses its {what} {external_name(part)}; "
+                "remove that "
                 "app or service first, or take the external network or volume out of its file",
                 Kind.NOT_POSSIBLE,
             )

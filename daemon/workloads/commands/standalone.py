@@ -8,7 +8,7 @@ from daemon.state.draft import Draft
 from daemon.state.leases import LeasePool, leases_held_by
 from daemon.state.lookup import find_node
 from daemon.state.quota import check_volumes
-from daemon.state.services import Part, called, external_ids
+from daemon.state.services import Part, external_ids, external_name
 from daemon.state.volumes import bind
 from daemon.workloads.commands.volume_schedules import check_schedule
 from proto import objects_pb2 as objects
@@ -29,7 +29,7 @@ def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
     if problems := standalone_problems(asked.storage):
         raise Refused("; ".join(map(str, problems)))
     for part in _parts(draft.store, asked):
-        if part.meta.tenant == tenant and called(part) == asked.name:
+        if part.meta.tenant == tenant and external_name(part) == asked.name:
             if (
                 isinstance(part, objects.Volume)
                 and asked.HasField("storage")
@@ -78,7 +78,7 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
     """Adds a volume without an app to the draft. Raises Refused."""
     if problem := part_name_problem(name):
         raise Refused(f"volume {problem}")
-    if any(each.meta.tenant == tenant and called(each) == name for each in draft.volumes()):
+    if any(each.meta.tenant == tenant and external_name(each) == name for each in draft.volumes()):
         raise Refused(f"there is a volume {name} already", Kind.CONFLICT)
     check_volumes(draft.store, tenant, 1)
     meta = objects.Meta(id=draft.new_id(), name=name, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
@@ -90,7 +90,9 @@ def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     parts = _parts(nameable(draft.store), asked)
     part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
     if part is None:
-        owner = next((each.app for each in parts if asked.name in (called(each), f"{each.app}/{each.meta.name}")), "")
+        owner = next(
+            (each.app for each in parts if asked.name in (external_name(each), f"{each.app}/{each.meta.name}")), ""
+        )
         hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
         raise Refused(f"there is no {_word(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)
     if user := external_ids(draft.store).get(part.meta.id):

@@ -48,9 +48,9 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     stored = find_volume(store, request.volume, exact=request.remove)
     volume = draft.edit(stored)
     if volume.removing and not request.remove:
-        raise _not_now(volume, "is being removed")
+        raise _refusal(volume, "is being removed")
     if volume.HasField("conversion") and not request.remove:
-        raise _not_now(volume, "is being converted")
+        raise _refusal(volume, "is being converted")
     volume.ClearField("failure")
     level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
     match request.WhichOneof("change"):
@@ -96,7 +96,7 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
     require(Draft(store, 0, str), volume, Can.FILES, "be exported")
     check_found(volume)
     if not volume.node_id:
-        raise _not_now(volume, "has no data yet")
+        raise _refusal(volume, "has no data yet")
     if not request.snapshot and not request.live:
         has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
         other_way = "--snapshot or --live" if has_snapshots else "--live, which reads files while they change"
@@ -113,7 +113,7 @@ def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
     return known[name]
 
 
-def _not_now(volume: Volume, words: str) -> Refused:
+def _refusal(volume: Volume, words: str) -> Refused:
     return Refused(f"volume {full_name(volume)} {words}", Kind.NOT_POSSIBLE)
 
 
@@ -128,7 +128,7 @@ def is_template(draft: Draft, volume: Volume) -> bool:
 
 def _check_single(draft: Draft, volume: Volume) -> None:
     if is_template(draft, volume):
-        raise _not_now(volume, f"stands for one volume per task; name one of them, such as {full_name(volume)}.1")
+        raise _refusal(volume, f"stands for one volume per task; name one of them, such as {full_name(volume)}.1")
 
 
 def _check_open(draft: Draft, volume: Volume) -> Node:
@@ -137,17 +137,17 @@ def _check_open(draft: Draft, volume: Volume) -> Node:
     check_found(volume)
     node = draft.store.get(Node, volume.node_id)
     if not volume.created:
-        raise _not_now(volume, "has no data yet")
+        raise _refusal(volume, "has no data yet")
     if node is None or node.state != objects.NODE_STATE_READY:
-        raise _not_now(volume, "is on a host that does not answer")
+        raise _refusal(volume, "is on a host that does not answer")
     if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
-        raise _not_now(volume, f"is not ready: {state_words(volume)}")
+        raise _refusal(volume, f"is not ready: {state_words(volume)}")
     return node
 
 
 def _check_uncloned(store: Store, volume: Volume) -> None:
     for clone in clones_of(store, volume):
-        raise _not_now(volume, f"is being cloned to {full_name(clone)}")
+        raise _refusal(volume, f"is being cloned to {full_name(clone)}")
 
 
 def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
@@ -164,7 +164,7 @@ def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
     _check_open(draft, volume)
     if Can.ATTACH in capabilities(volume.storage):
-        raise _not_now(volume, "cannot be restored in place; clone the snapshot instead")
+        raise _refusal(volume, "cannot be restored in place; clone the snapshot instead")
     check_unused(volume, draft.store.table(objects.Task))
     volume.restore.snapshot.CopyFrom(find_snapshot(volume, name))
     volume.restore.id = draft.new_id()
@@ -191,7 +191,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
         return
-    if not claims.whole_copies(volume) or not force:
+    if not claims.complete_copies(volume) or not force:
         check_found(volume)
     if volume.node_id == target.meta.id:
         Group(draft, volume, nodes).give_up_move("an operator has cancelled it")
@@ -207,34 +207,34 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
     lost = lost or volume.search.restored
     if why := group.why_pinned(by_itself=lost) or ("" if lost else why_busy(draft, group)):
-        raise _not_now(volume, f"cannot move{' while its host fails' if lost else ''}: {why}")
+        raise _refusal(volume, f"cannot move{' while its host fails' if lost else ''}: {why}")
     if lost and not group.has_data(target.meta.id):
-        raise _not_now(volume, f"cannot move: its host fails, and {name} has no complete copy")
+        raise _refusal(volume, f"cannot move: its host fails, and {name} has no complete copy")
     if why := VolumePlacement(draft, nodes).refusals(group, failover=False)[target.meta.id]:
-        raise _not_now(volume, f"cannot move: {name} {why}")
+        raise _refusal(volume, f"cannot move: {name} {why}")
     if not lost:
         group.begin_move(target, drain=False)
     elif any(claims.is_leased(each) and Can.ATTACH in capabilities(each.storage) for each in group.volumes):
-        raise _not_now(volume, "cannot move before its lease has run out: two hosts would damage its file system")
+        raise _refusal(volume, "cannot move before its lease has run out: two hosts would damage its file system")
     elif force:
         group.fail_over(target)
     else:
         risk = ", and if that host still runs, both write until its lease runs out" if claims.is_leased(volume) else ""
         words = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
-        raise _not_now(volume, f"cannot be handed over, because its host fails. {words}")
+        raise _refusal(volume, f"cannot be handed over, because its host fails. {words}")
 
 
 def _reset(draft: Draft, volume: Volume) -> None:
     """Lets a volume whose data are missing start empty. Nothing is deleted on any host."""
     status = volume.backup_status
     if status.run.HasField("restore"):
-        raise _not_now(
+        raise _refusal(
             volume, f"is being restored; stop that first: fairway volume backup {full_name(volume)} --cancel"
         )
     if volume.HasField("search"):
         give_up_data(draft, volume, f"volume {volume.meta.name} was reset")
     elif not (status.awaited or status.loading):
-        raise _not_now(volume, "is not missing its data; to empty it, import an empty archive with --replace")
+        raise _refusal(volume, "is not missing its data; to empty it, import an empty archive with --replace")
     if volume.HasField("backup_status"):
         status.awaited = status.loading = False
         status.series = draft.new_id()  # or backups of the empty volume would push out those with the data
@@ -255,11 +255,11 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
     for service, _ in users_of(draft, volume):
         own = has_own_volumes(service.spec) and slot.isdecimal()
         if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
-            raise _not_now(volume, f"is used by {service.app}/{service.meta.name}; remove that service first")
+            raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; remove that service first")
     check_unused(volume, draft.store.table(objects.Task))
     _check_uncloned(draft.store, volume)
     if claims.is_lost(volume) and not force:
-        raise _not_now(volume, "holds changes that were lost in a failover; --force deletes them for good")
+        raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
     if volume.removing and force:  # its hosts cannot delete it: what they have stays there
         draft.delete(volume)
     volume.removing = True

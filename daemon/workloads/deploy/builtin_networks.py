@@ -6,7 +6,7 @@ A network of the same name that an operator has created takes precedence.
 from __future__ import annotations
 
 from daemon.node.errors import Refused
-from daemon.state.services import called
+from daemon.state.services import external_name
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -15,14 +15,14 @@ from spec.app import join_bridge
 HOST, NONE, BRIDGE = "host", "none", "bridge"
 
 
-def settle_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
+def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
     """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
     names none. Raises Refused if a service combines `host` or `none` with other networks."""
     named = {key: each.shared_name or key for key, each in app.networks.items() if each.external}
     named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
     if not named:
         return app, []
-    created = {called(each) for each in store.table(objects.Network) if each.meta.tenant == tenant}
+    created = {external_name(each) for each in store.table(objects.Network) if each.meta.tenant == tenant}
     warnings = [
         f"networks.{key} is the cluster's network named {name}, not Docker's; for that, write `network_mode: {name}`"
         for key, name in sorted(named.items())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.state.services import as_tasks_see
+from daemon.state.services import task_relevant_spec
 from proto import objects_pb2 as objects
 from spec.service import SERVICE
 
@@ -21,6 +21,6 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
             continue
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))
         reasons += [f"{what[:-1]} {name} now belongs to another app" for name in moved]
-    if reasons or as_tasks_see(before) == as_tasks_see(after):  # checked last: it copies both specs
+    if reasons or task_relevant_spec(before) == task_relevant_spec(after):  # checked last: it copies both specs
         return reasons, quiet
     return ["its settings changed"], quiet

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.node.errors import Kind, Refused, about
 from daemon.state.export_permission import has_export, may_export
 from daemon.state.exports import EXPORTS_MAX
-from daemon.state.permissions import EXPORT, Ask, Asker
+from daemon.state.permissions import EXPORT, HostAccess, Requester
 from net.model import GATEWAY_PORT
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -16,7 +16,7 @@ from raft.view import whole
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
-    ask, askers = Ask(EXPORT), (Asker.deploying(store, tenant, app.name, name) for name in names)
+    ask, askers = HostAccess(EXPORT), (Requester.deploying(store, tenant, app.name, name) for name in names)
     if lacking := [each for each in askers if not may_export(store, each)]:
         problems = [f"  service {each.service} wants to {ask.words}" for each in lacking]
         commands = [f"  {ask.command(each)}" for each in lacking]

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.services import Part, called, has_own_volumes
+from daemon.state.services import Part, external_name, has_own_volumes
 from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -24,7 +24,7 @@ def names_external(app: control.AppSpec) -> bool:
     )
 
 
-def settle_external(store: Store, tenant: str, app: control.AppSpec) -> None:
+def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     """Writes the ids of external networks and volumes into the services' specs, in place.
 
     Raises Refused: NOT_FOUND if no app has one of that name, CONFLICT if two do, NOT_POSSIBLE while a volume is
@@ -42,12 +42,12 @@ def settle_external(store: Store, tenant: str, app: control.AppSpec) -> None:
         for name in sorted({name for spec in services for name in named_volumes(spec)})
         if name in app.volumes and app.volumes[name].external
     }
-    _check_there(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
+    _check_exist(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
     found = {name: _found(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
     held = {name: _found(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
     for name, volume in held.items():
         if volume.removing:
-            why = f"volume {called(volume)} ({name} in the file) is being removed with app {volume.app}"
+            why = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
             raise Refused(f"{why}; deploy again when another is there", Kind.NOT_POSSIBLE)
     for service in sorted(app.services):
         _settle_service(service, app.services[service], found, held)
@@ -70,7 +70,7 @@ def _settle_service(
         spec.external_volumes[volume] = volumes[volume].meta.id
 
 
-def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
+def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
     """Raises Refused, listing the missing networks and volumes and the commands that create them."""
     problems, commands = [], []
     for what, kind, asked in kinds:
@@ -95,12 +95,12 @@ def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
 
 
 def _called(parts: Iterable[Any], tenant: str) -> list[str]:
-    return sorted(called(part) for part in parts if part.meta.tenant == tenant)
+    return sorted(external_name(part) for part in parts if part.meta.tenant == tenant)
 
 
 def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
     """Returns the network or volume of this name. Raises Refused if there are several."""
-    meant = [part for part in parts if part.meta.tenant == tenant and called(part) == wanted]
+    meant = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
     if len(meant) > 1:
         owners = names_text(sorted(part.app for part in meant), "apps")
         raise Refused(
@@ -115,7 +115,7 @@ def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, w
     if not wanted:
         return
     for part in parts:
-        if part.meta.tenant == tenant and called(part) == wanted and (part.app, part.meta.name) != (app, name):
+        if part.meta.tenant == tenant and external_name(part) == wanted and (part.app, part.meta.name) != (app, name):
             raise Refused(
                 f"{name} cannot be named {wanted!r}: that is {part.meta.name} of app {part.app}; to use that one, say "
                 "`external: true`",

@@ -8,7 +8,7 @@ from dataclasses import replace
 from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_addresses import floating_refusal
 from daemon.state.network_grants import check_address_grants
-from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
+from daemon.state.permissions import ADDRESS, HostAccess, Requester, applies, is_strict, permissions_of, refused
 from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -38,7 +38,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
     problems, commands = [], []
-    of_app = Asker.deploying(store, tenant, app.name, "")
+    of_app = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
         asker = replace(of_app, service=name)
         limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
@@ -56,7 +56,7 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each floating address that is accepted without a permission."""
-    asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
+    asker = Requester(app.tenant or DEFAULT_TENANT, app.name, name)
     for ask in _not_allowed(store, asker, app.services[name]):
         yield (
             f"it takes the floating address {ask.value} from any other machine that has it; "
@@ -64,9 +64,9 @@ def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
         )
 
 
-def _not_allowed(store: Store, asker: Asker, spec: objects.ServiceSpec) -> list[Ask]:
+def _not_allowed(store: Store, asker: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
     """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
-    asked = [Ask(ADDRESS, address) for address in spec.floating_addresses]
+    asked = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
     if not asked or isolated_tenant(store, asker.tenant) is not None:
         return []
     return refused(asked, asker, "", None, permissions_of(store))

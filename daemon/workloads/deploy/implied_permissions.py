@@ -17,12 +17,12 @@ from daemon.state.permissions import (
     HOST_IPC,
     HOST_NETWORK,
     LOG_RECEIVER,
-    Ask,
-    Asker,
-    asks,
+    HostAccess,
+    Requester,
     is_strict,
     permissions_of,
     refused_on,
+    required_access,
 )
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import host_refusal, isolated_tenant, isolated_tenants
@@ -48,7 +48,7 @@ Specs = Mapping[str, objects.ServiceSpec]
 
 @dataclass(frozen=True)
 class Lacking:
-    ask: Ask
+    ask: HostAccess
     tolerated: bool  # the deployed service has it already, and the cluster is not strict
 
 
@@ -58,11 +58,14 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
     asked = implied_asks(store, tenant, app.services[name], app.services)
     if not asked:
         return []
-    asker, permissions = Asker.deploying(store, app.tenant, app.name, name), permissions_of(store)
+    asker, permissions = Requester.deploying(store, app.tenant, app.name, name), permissions_of(store)
     nodes = list(store.table(objects.Node))
     nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
     for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
-        own, wanted = asks(app.services[each].container), constraints.parse_all(app.services[each].constraints)
+        own, wanted = (
+            required_access(app.services[each].container),
+            constraints.parse_all(app.services[each].constraints),
+        )
         nodes = [
             node
             for node in nodes
@@ -79,30 +82,32 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
     for each in implied_lacking(store, app, name):
-        asker = Asker.deploying(store, app.tenant, app.name, name)
+        asker = Requester.deploying(store, app.tenant, app.name, name)
         yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
     """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
-    asker, container = Asker.of(task), spec_of(task).container
+    asker, container = Requester.of(task), spec_of(task).container
     deployed = deployed_specs(store, asker)
     asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
     if owner.host_processes and not container.privileged:
-        asked.append(Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
+        asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     if lacking := refused_on(node, asked, asker, permissions_of(store)):
         words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
         raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
 
 
-def deployed_specs(store: Store, asker: Asker) -> Specs:
+def deployed_specs(store: Store, asker: Requester) -> Specs:
     services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
     return {each.meta.name: each.spec for each in services if not each.removing}
 
 
-def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
+def implied_asks(
+    store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs
+) -> list[HostAccess]:
     """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""
     container = spec.container
     found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
@@ -112,12 +117,12 @@ def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.Serv
         # The host dials the receiver, and it reaches the tasks of all tenants.
         pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
         if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
-            found.append(Ask(LOG_RECEIVER, str(receiver)))
-    named = asks(container) if found else ()
+            found.append(HostAccess(LOG_RECEIVER, str(receiver)))
+    named = required_access(container) if found else ()
     return [ask for ask in dict.fromkeys(found) if ask not in named]
 
 
-def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
+def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
     """Yields the access gained by joining other services. Sharing processes gives everything: /proc/PID/root leads
     to the owner's mounts, and ptrace(2) to the rest."""
     for owner, kind in (
@@ -130,18 +135,18 @@ def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
                 yield replace(ask, why=f"by joining {owner}")
 
 
-def _reachable(container: objects.ContainerSpec) -> list[Ask]:
+def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:
     """Returns the access usable from inside the container. That excludes the log receiver, which the daemon dials."""
-    return [ask for ask in asks(container) if ask.kind != LOG_RECEIVER]
+    return [ask for ask in required_access(container) if ask.kind != LOG_RECEIVER]
 
 
-def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[Ask]:
+def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[HostAccess]:
     """Yields the capabilities that high resource limits amount to. An isolated tenant has its own ceilings."""
     ceilings = {} if tenant is None else ceilings_of(tenant)
 
-    def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[Ask]:
+    def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[HostAccess]:
         if not 0 <= value <= ceilings.get(name, highest):
-            yield Ask(
+            yield HostAccess(
                 CAPABILITY, capability, why=why, ceiling=f"--max-{name} {value}" * (name in ceilings and value > 0)
             )
 

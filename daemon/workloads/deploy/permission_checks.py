@@ -10,17 +10,17 @@ from daemon.state import constraints
 from daemon.state.permissions import (
     ALL_CAPABILITIES,
     CAPABILITY,
+    KIND_NAMES,
     LIMITED,
     PATHS,
-    WORDS,
-    Ask,
-    Asker,
+    HostAccess,
+    Requester,
     applies,
-    asks,
     confines,
     covers,
     permissions_of,
     refused_on,
+    required_access,
 )
 from daemon.state.tenants import Strictness, host_refusal
 from daemon.workloads.deploy.docker_socket import socket_advice
@@ -43,8 +43,8 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
     nodes = list(store.table(objects.Node))
     permissions = permissions_of(store)
     missing: list[str] = []
-    allowing: list[tuple[Ask, Asker, str]] = []
-    of_app = Asker.deploying(store, app.tenant, app.name, "")
+    allowing: list[tuple[HostAccess, Requester, str]] = []
+    of_app = Requester.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services):
         spec, asker = app.services[name], replace(of_app, service=name)
         node, lacking = _best(nodes, spec, asker, permissions)
@@ -88,10 +88,13 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
 
 
 def _best(
-    nodes: Sequence[objects.Node], spec: objects.ServiceSpec, asker: Asker, permissions: Sequence[objects.Permission]
-) -> tuple[str, list[Ask]]:
+    nodes: Sequence[objects.Node],
+    spec: objects.ServiceSpec,
+    asker: Requester,
+    permissions: Sequence[objects.Permission],
+) -> tuple[str, list[HostAccess]]:
     """Returns the name of the host that lacks the fewest of the service's permissions, and those it lacks."""
-    asked = asks(spec.container)
+    asked = required_access(spec.container)
     if not asked or not nodes:
         return "", []
     wanted = constraints.parse_all(spec.constraints)
@@ -108,13 +111,13 @@ def _best(
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each kind of host access that is granted only because no operator has limited it."""
-    asked = [ask for ask in asks(app.services[name].container) if ask.kind in LIMITED]
-    if not asked or (asker := Asker.deploying(store, app.tenant, app.name, name)).is_strict:
+    asked = [ask for ask in required_access(app.services[name].container) if ask.kind in LIMITED]
+    if not asked or (asker := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
         return
     decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
     for ask in asked:
         if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
-            yield f"it may {ask.words}, as may every service until `fairway allow limit {WORDS[ask.kind]}`"
+            yield f"it may {ask.words}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:

@@ -21,30 +21,30 @@ from daemon.state.images import app_scopes, find_image
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.quota import check_volumes
 from daemon.state.routes import check_routes
-from daemon.state.services import external_ids, follows_hosts, is_job, slots_of
+from daemon.state.services import external_ids, is_global, is_job, slots_of
 from daemon.state.storage_changes import change_storage
-from daemon.workloads.commands.jobs import completion_changes, failed_before, settle_runs
+from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, settle_runs
 from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
 from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
 from daemon.workloads.commands.secrets import AppFiles
 from daemon.workloads.commands.services import mark_removing, plan_remove_app, plan_remove_service, plan_scale
 from daemon.workloads.deploy.backups import change_policy, check_hooks, check_policy, policy_warnings
-from daemon.workloads.deploy.builtin_networks import settle_builtin_networks
+from daemon.workloads.deploy.builtin_networks import resolve_builtin_networks
 from daemon.workloads.deploy.checks import check_app
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.exports import check_exports
-from daemon.workloads.deploy.external import check_shared_name, names_external, settle_external
+from daemon.workloads.deploy.external import check_shared_name, names_external, resolve_external
 from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
 from daemon.workloads.deploy.images import check_origins, note_images
 from daemon.workloads.deploy.origin import remembered, same_project
 from daemon.workloads.deploy.permission_checks import check_permissions, settle_confinement
-from daemon.workloads.deploy.port_choice import chosen_ports, settle_port_choices
+from daemon.workloads.deploy.port_choice import chosen_ports, resolve_port_ranges
 from daemon.workloads.deploy.spec_resolution import (
-    settle_external_links,
-    settle_init_images,
+    resolve_external_links,
+    resolve_init_images,
+    resolved_app,
     settle_network_sharing,
-    settled_app,
 )
 from daemon.workloads.deploy.warnings import warnings_of
 from daemon.workloads.deploy.zones import check_zones, zone_warnings
@@ -89,12 +89,12 @@ def plan_deploy(
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
     """
     store = draft.store
-    asked, of_networks = settle_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
-    written, app = app, settle_port_choices(store, asked, app.tenant or DEFAULT_TENANT)
+    asked, of_networks = resolve_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
+    written, app = app, resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
         check_app(app)
     app = settle_volume_options(app, At(Findings()))
-    app = settled_app(store, app, app.tenant or DEFAULT_TENANT)
+    app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
     check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
@@ -110,7 +110,7 @@ def plan_deploy(
     deploy.networks()
     deploy.volumes()
     deploy.services()
-    deploy.say_whose()
+    deploy.flag_other_project()
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
     deploy.reply.warnings.extend(renamed_app(store, deploy.tenant, app, origin))
@@ -151,15 +151,15 @@ class _Deploy:
         self.ports = PortLeases(self.store, self.leases)
         self.nodes = self.store.table(objects.Node).by_id()
         self._find_image = cache(partial(find_image, self.store, app_scopes(self.store, *self.key)))
-        self._settle_references()
-        self._settle_files()
+        self._resolve_references()
+        self._resolve_files()
 
-    def _settle_references(self) -> None:
+    def _resolve_references(self) -> None:
         """Resolves external links, networks and volumes, shared networks and init images, in a copy of the app."""
         if any(link.external for spec in self.app.services.values() for link in spec.links):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
-            settle_external_links(self.store, self.tenant, self.app)
+            resolve_external_links(self.store, self.tenant, self.app)
         if any(spec.container.network_of or spec.container.network_shared for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
@@ -169,13 +169,13 @@ class _Deploy:
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
         if names_external(self.app):
-            settle_external(self.store, self.tenant, self.app)
+            resolve_external(self.store, self.tenant, self.app)
         for name in init:
             before = self.store.table(objects.Service).unique("name", (*self.key, name))
             known = before.spec.container if before is not None else None
-            settle_init_images(self.store, app_scopes(self.store, *self.key), self.app.services[name].container, known)
+            resolve_init_images(self.store, app_scopes(self.store, *self.key), self.app.services[name].container, known)
 
-    def _settle_files(self) -> None:
+    def _resolve_files(self) -> None:
         """Resolves the versions of secrets and configs, in a copy of the app."""
         if any(all_files(spec) for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
@@ -212,7 +212,7 @@ class _Deploy:
         self.other_project = not same_project(known, given, running, self.app.services)
         self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
 
-    def say_whose(self) -> None:
+    def flag_other_project(self) -> None:
         """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
         harmless = (Change.UNCHANGED, Change.CREATE)
         self.reply.other_project = self.other_project and any(
@@ -352,7 +352,7 @@ class _Deploy:
         if same_image and before.image_digest and after.image_digest != before.image_digest:
             reasons.append(f"image content changed ({_short(before.image_digest)} -> {_short(after.image_digest)})")
         if not reasons and not before.removing:
-            reasons = failed_before(before, self.store.table(objects.Task).by("service", before.meta.id))
+            reasons = rerun_reasons(before, self.store.table(objects.Task).by("service", before.meta.id))
         if not reasons and (other := restarted_with(spec, self._replaced)):
             after.spec.restarted = before.generation + 1
             reasons.append(f"restarted with {other}, which it depends on")
@@ -390,7 +390,7 @@ class _Deploy:
 
     def _count(self, spec: objects.ServiceSpec) -> int:
         """Returns how many tasks the service has with the current hosts."""
-        if not follows_hosts(spec):
+        if not is_global(spec):
             return spec.replicas  # the common case, which avoids copying the spec
         return len(slots_of(objects.Service(spec=spec), self.nodes))
 

@@ -14,7 +14,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 
 
-def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
+def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
     """Returns the app with a port in place of each range, or the same app if it has none. Raises Refused
     (EXHAUSTED)."""
     if not any(port.published_last for spec in app.services.values() for port in spec.ports):
@@ -25,7 +25,7 @@ def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> cont
     own = {service.meta.id for service in known.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}
     nodes, grants = list(store.table(objects.Node)), PortGrants(store, tenant)
-    for held in (*_said(settled), *_taken(store, own)):
+    for held in (*_fixed_ports(settled), *_taken(store, own)):
         taken.setdefault(held[:2], []).append(held)
     # What services have already comes first, so that no other one is given it.
     for again in (True, False):
@@ -85,7 +85,7 @@ def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[ran
     return same and any(before.published in each for each in choices)
 
 
-def _said(app: control.AppSpec) -> Iterator[HostPort]:
+def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:
     """Yields the app's fixed published ports."""
     for spec in app.services.values():
         yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)

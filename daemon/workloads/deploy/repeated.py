@@ -12,7 +12,7 @@ from raft.store import Store
 Change = control.ServiceChange
 
 
-def as_first(
+def original_reply(
     store: Store, planned: control.PlanAppReply, app: objects.App, revision: int
 ) -> tuple[control.PlanAppReply, int]:
     """Returns the reply with the changes made at `revision`, and the generation that they gave the app."""

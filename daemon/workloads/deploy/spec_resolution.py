@@ -18,7 +18,7 @@ from spec.tenants import PROCESSES_DEFAULT
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
 # Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
-SETTLED_FIELDS = (
+LEADER_FIELDS = (
     "external_networks",
     "external_volumes",
     "restarted",
@@ -40,7 +40,7 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
 
 def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
     """Yields the message and name of each field in SETTLED_FIELDS that is set."""
-    for *steps, name in (path.split(".") for path in SETTLED_FIELDS):
+    for *steps, name in (path.split(".") for path in LEADER_FIELDS):
         messages: list[Message] = list(app.services.values())
         for step in steps:
             values = (getattr(message, step) for message in messages)
@@ -48,7 +48,7 @@ def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
         yield from ((message, name) for message in messages if getattr(message, name))
 
 
-def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
+def resolve_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
     """Sets the replicas of an autoscaled service, in place. The file's number (0 if omitted) is only the initial
     one: a service that is already autoscaled keeps its count."""
     if not spec.HasField("autoscale"):
@@ -59,7 +59,7 @@ def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -
     spec.replicas = min(max(wanted, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
 
 
-def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
+def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
     """Returns the app with leader-only fields cleared, and with replica counts and default limits filled in; or the
     same app if nothing changes."""
     app = _with_default_limits(store, _without_settled_fields(app), tenant)
@@ -69,7 +69,7 @@ def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppS
     settled = control.AppSpec()
     settled.CopyFrom(app)
     for name in sorted(settled.services):
-        settle_replicas(known.get(name), settled.services[name])
+        resolve_replicas(known.get(name), settled.services[name])
         settle_slots(store, name, known.get(name), settled.services[name])
     return settled
 
@@ -91,7 +91,7 @@ def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> contr
     return limited
 
 
-def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:
+def resolve_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:
     """Resolves the Docker container names in `external_links` to services, in place. Raises Refused (NOT_FOUND)."""
     for name in sorted(app.services):
         for link in app.services[name].links:
@@ -113,7 +113,7 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
     )
 
 
-def settle_init_images(
+def resolve_init_images(
     store: Store, scopes: Scopes, container: objects.ContainerSpec, before: objects.ContainerSpec | None
 ) -> None:
     """Sets each init image's digest in place, keeping the previous digest if the image is unknown."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.state import constraints
-from daemon.state.budget import bounded, budget_text, required_slots
-from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.budget import budget_text, has_budget, required_slots
+from daemon.state.services import is_global, is_job, volume_of
 from daemon.state.tasks import named_volumes
 from daemon.state.voters import few_voters_warning
 from daemon.workloads.deploy.external_addresses import floating_warnings
@@ -51,9 +51,11 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
             if volume_of(store, tenant, app.name, spec, each) is None and each not in mobile
         ]
         for name, spec in sorted(app.services.items())
-        if not follows_hosts(spec)
+        if not is_global(spec)
     }
-    bound = {name: volumes for name, volumes in named.items() if volumes and _remade(app.services[name]) == changed}
+    bound = {
+        name: volumes for name, volumes in named.items() if volumes and _is_recreatable(app.services[name]) == changed
+    }
     if not bound:
         return
     services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in bound.items()]
@@ -105,7 +107,7 @@ def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
     return sorted(mount.target for mount in spec.container.mounts if mount.kind == kind and not mount.source)
 
 
-def _remade(spec: objects.ServiceSpec) -> bool:
+def _is_recreatable(spec: objects.ServiceSpec) -> bool:
     """Returns whether all of the service's volumes can be recreated from project files."""
     named = [each for each in spec.container.mounts if each.kind == objects.Mount.KIND_VOLUME and each.source]
     return all(mount.HasField("shipped") for mount in named)
@@ -125,7 +127,7 @@ def _of_dependencies(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterato
 
 
 def _of_budget(spec: objects.ServiceSpec) -> Iterator[str]:
-    if not bounded(spec) or follows_hosts(spec) or not spec.replicas:
+    if not has_budget(spec) or is_global(spec) or not spec.replicas:
         return
     if required_slots(spec.disruption_budget, spec.replicas) >= spec.replicas:
         yield (

@@ -10,7 +10,7 @@ import trio
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Send
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from proto import host_pb2 as host
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
@@ -19,7 +19,7 @@ SENDS_AT_ONCE_MAX = 8
 SENDS_WAITING_MAX = 64
 TURN_WAIT_S_MAX = 5.0  # a reader that waits longer is refused, and tries another host
 DIGESTS_ASKED_MAX = 1_000
-TASK_NEWS_S_MAX = 5.0  # a host may have heard of its task before this one
+TASK_WAIT_S_MAX = 5.0  # a host may have heard of its task before this one
 TASK_POLL_S = 0.1
 
 
@@ -39,7 +39,7 @@ class Bandwidth:
         await trio.sleep_until(begin_s)
 
 
-class BlobSending:
+class BlobSender:
     """Serves this host's blobs, for the lifetime of the daemon."""
 
     def __init__(self, images: ImageStore, bytes_per_second_max: int, may_read: Callable[[str, str], bool]) -> None:
@@ -56,7 +56,7 @@ class BlobSending:
         try:
             found = await self._images.held(request.digests)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
         busy = SENDS_AT_ONCE_MAX - self._turns.value + self._turns.statistics().tasks_waiting
         held = [digest for digest, files in found.items() if not files or self._may_read(reader, files)]
         return host.FindBlobsReply(held=held, sending=busy)
@@ -74,13 +74,13 @@ class BlobSending:
                     await self._bandwidth.passed(len(data))
                     await send(host.ReadBlobReply(data=data))
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def _check(self, digest: str, reader: str) -> None:
         files = (await self._images.held([digest])).get(digest)
         if not files:
             return
-        news_by_s = trio.current_time() + TASK_NEWS_S_MAX
+        news_by_s = trio.current_time() + TASK_WAIT_S_MAX
         while not self._may_read(reader, files):
             if trio.current_time() >= news_by_s:
                 raise Refused("these are files of a project, and no task of the calling host mounts them", Kind.DENIED)

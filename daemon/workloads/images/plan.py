@@ -17,7 +17,7 @@ from daemon.state.images import (
     project_file_digests,
     scope_of,
     scopes_for,
-    unneeded,
+    unused_images,
 )
 from daemon.state.tenants import tenant_of
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
@@ -254,7 +254,7 @@ def plan_prune(draft: Draft, importer: Importer, request: control.PruneImagesReq
     """Removes the images that nothing needs and that arrived at least `request.unused_ms` ago."""
     reply = control.PruneImagesReply()
     sizes: dict[str, int] = {}
-    for image in sorted(unneeded(draft.store), key=lambda image: image.meta.name):
+    for image in sorted(unused_images(draft.store), key=lambda image: image.meta.name):
         if is_project_files(image.meta.name):
             continue  # a deploy may be about to use them; they go by themselves
         if not _is_own(importer, image):

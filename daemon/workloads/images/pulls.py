@@ -15,7 +15,7 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.registry_sealing import opened_password
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from daemon.state.draft import Draft, Plan
 from daemon.state.images import SHARED, Importer, Scopes, find_image, name_on_hosts, scope_of
 from daemon.workloads.images import registries
@@ -23,7 +23,7 @@ from daemon.workloads.images.allowed_registries import allows, check_origin, ori
 from daemon.workloads.images.internal_addresses import InternalAddresses
 from daemon.workloads.images.offers import Offers
 from daemon.workloads.images.plan import Arrived, plan_arrival, plan_name
-from daemon.workloads.images.transfer_limits import PULLS, WAITING_MAX, Intake
+from daemon.workloads.images.transfer_limits import PULLS, WAITING_MAX, TransferLimiter
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
@@ -85,7 +85,9 @@ class _Pull:
 class ImagePulls:
     """Pulls images while this host leads. It exists as long as the host is in the cluster."""
 
-    def __init__(self, context: VoterContext, images: ImageStore, intake: Intake, arrived: Callable[[], None]) -> None:
+    def __init__(
+        self, context: VoterContext, images: ImageStore, intake: TransferLimiter, arrived: Callable[[], None]
+    ) -> None:
         self._context = context
         self._images = images
         self._arrived = arrived
@@ -103,7 +105,7 @@ class ImagePulls:
         except InvalidRequest as error:
             raise Refused(str(error)) from error
         store = self._context.store
-        async with self._alone(importer.scopes, name):
+        async with self._name_lock(importer.scopes, name):
             found = {each: find_image(store, importer.lookup(store, each), name) for each in importer.scopes}
             known = next(filter(None, found.values()), None)
             if not refresh:
@@ -116,7 +118,7 @@ class ImagePulls:
                 with trio.fail_after(PULL_S_MAX):
                     return await self._pull(_Pull(importer, writes, name, parts, refresh, progress), known)
             except RuntimeFailure as error:
-                raise refused(error) from error
+                raise as_refusal(error) from error
             except trio.TooSlowError:
                 raise Refused(f"image {text} took longer than {PULL_S_MAX / 3600:g} hours", Kind.UNAVAILABLE) from None
 
@@ -132,7 +134,7 @@ class ImagePulls:
             ) as client:
                 await client.check()
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     def puller(self, importer: Importer) -> Puller:
         from runtime.registry.pull import Puller  # some MiB of memory that only a host which pulls pays for
@@ -227,7 +229,7 @@ class ImagePulls:
         return opened_password(self._context.identity, registry)
 
     @contextlib.asynccontextmanager
-    async def _alone(self, scopes: Scopes, name: str) -> AsyncIterator[None]:
+    async def _name_lock(self, scopes: Scopes, name: str) -> AsyncIterator[None]:
         """Allows one pull of a name at a time, so that a second caller finds it done."""
         lock = self._locks.setdefault((scopes, name), trio.Lock())
         if lock.statistics().tasks_waiting >= WAITING_MAX:

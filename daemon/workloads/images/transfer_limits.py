@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.state.images import Importer
 from daemon.state.quota import quota_of
 from daemon.state.tenants import tenant_of
@@ -33,15 +33,15 @@ PULLS = Lane("pulls", 2)  # they share the link and the disk
 UPLOADS = Lane("uploads", 4)
 
 
-class Intake:
+class TransferLimiter:
     """Limits transfers. `store` is unfiltered; `folder` holds uploads and downloads until they are verified."""
 
-    def __init__(self, store: Store, room: Room, folder: Path) -> None:
+    def __init__(self, store: Store, room: ImageSpace, folder: Path) -> None:
         self.folder = folder
         self._store = store
         self._room = room
         self._turns: dict[tuple[Lane, str, bool], trio.Semaphore] = {}
-        self._coming_bytes: Counter[str] = Counter()  # by the tenant whose quota counts them
+        self._reserved_bytes: Counter[str] = Counter()  # by the tenant whose quota counts them
 
     @contextlib.asynccontextmanager
     async def turn(self, lane: Lane, importer: Importer) -> AsyncIterator[Reservation]:
@@ -57,13 +57,13 @@ class Intake:
             try:
                 yield reservation
             finally:
-                self._coming_bytes[importer.owner] -= reservation.size_bytes
+                self._reserved_bytes[importer.owner] -= reservation.size_bytes
 
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
         """Grows a reservation. Only the tenant's own transfers count, as a registry can announce bytes it never
         sends."""
         owner = reservation.importer.owner
-        others_bytes = self._coming_bytes[owner] - reservation.size_bytes
+        others_bytes = self._reserved_bytes[owner] - reservation.size_bytes
         total_bytes = others_bytes + size_bytes
         if reservation.spare_bytes is not None and total_bytes > reservation.spare_bytes:
             others = ", with the other uploads and pulls under way" if others_bytes else ""
@@ -75,7 +75,7 @@ class Intake:
             )
         if reservation.importer.limited and not self._room.has("", total_bytes, self.folder):
             raise Refused("the leader's disk has no room for the image; ask an admin to free space", Kind.EXHAUSTED)
-        self._coming_bytes[owner] = total_bytes
+        self._reserved_bytes[owner] = total_bytes
         reservation.size_bytes = size_bytes
 
 
@@ -83,7 +83,7 @@ class Intake:
 class Reservation:
     """Holds the space that one transfer has reserved."""
 
-    intake: Intake
+    intake: TransferLimiter
     importer: Importer
     spare_bytes: int | None  # of the tenant's quota when it began; None: no quota
     size_bytes: int = 0

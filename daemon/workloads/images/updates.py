@@ -61,7 +61,7 @@ class ImageUpdates:
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
         self._voter, self._pulls = voter, pulls
-        self._rooms: dict[str, trio.CapacityLimiter] = {}
+        self._limiters: dict[str, trio.CapacityLimiter] = {}
         self._checked: dict[_Running, tuple[ImageUpdate, float]] = {}  # with the time of the next check
         self.of_services: dict[str, ImageUpdate] = {}
 
@@ -102,7 +102,7 @@ class ImageUpdates:
         store, tenant = self._voter.store, running.tenant
         importer = Importer(tenant, (tenant_scope(store, tenant),), limited or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
-        async with self._rooms.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
+        async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
             with trio.move_on_after(CHECK_S_MAX) as waiting:
                 try:
                     check_origin(store, tenant, f"image {tagged}", repository_of(normalise_reference(tagged)))

@@ -9,9 +9,9 @@ import pytest
 
 from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
-from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms
-from daemon.node.host.vulnerabilities import known_holes
+from daemon.node.host.vulnerabilities import known_vulnerabilities
 from net.neighbours.programs import Program
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
@@ -49,7 +49,7 @@ def test_doctors_exit_status_is_that_of_the_worst_finding(
 
 
 def test_a_runtime_with_known_holes_is_a_warning_that_fails_no_script(server: ControlServer, fairway: Fairway) -> None:
-    server.on("ExamineHost", doctor.DoctorReply(findings=known_holes("runc", "runc version 1.1.15")))
+    server.on("ExamineHost", doctor.DoctorReply(findings=known_vulnerabilities("runc", "runc version 1.1.15")))
     ended = fairway("doctor")
     assert ended.code == 0 and "1 warning" in ended.out and "/usr/local/sbin/runc" in ended.out
 
@@ -127,7 +127,7 @@ def test_check_names_other_programs_and_init_and_join_say_what_needs_care(
     server: ControlServer, fairway: Fairway
 ) -> None:
     seen = OtherPrograms(programs={program: ["it"] for program in Program}, overlay_port_owner="the kernel")
-    server.on("CheckHost", doctor.DoctorReply(findings=neighbour_findings(seen, ["ufw"], member=False)))
+    server.on("CheckHost", doctor.DoctorReply(findings=other_program_findings(seen, ["ufw"], member=False)))
     server.on("Initialise", control.InitialiseReply())
     server.on("Join", control.JoinClusterReply())
     checked = fairway("check")

@@ -110,7 +110,7 @@ def test_nothing_is_begun_by_a_state_that_was_saved() -> None:
             started: list[str] = []
             agent._start_runner = lambda task: started.append(task.meta.id)  # type: ignore[method-assign]
             agent.view.restore(saved)
-            agent._saved_counts = True
+            agent._trusts_saved_view = True
             agent._reconcile()
             assert started == ["ran"]
             agent.view.apply(saved)

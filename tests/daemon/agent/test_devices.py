@@ -26,7 +26,7 @@ def test_devices_go_with_the_description_and_what_is_wrong_is_a_condition(tmp_pa
     reports = Reports()
     agent = DeviceAgent(CdiFolders([tmp_path]), ["example.com/thing=zero"], reports)
     write(tmp_path, "a.json", "/dev/null", "/dev/zero", "/dev/no-such-device")
-    trio.run(agent.look)
+    trio.run(agent.poll)
     reports.description(objects.NodeDescription(hostname="here"))
     first = reports.first("192.0.2.1")
     assert [(each.name, each.shared) for each in first.description.devices] == [("null", False), ("zero", True)]
@@ -37,22 +37,22 @@ def test_devices_go_with_the_description_and_what_is_wrong_is_a_condition(tmp_pa
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(CdiFolders, "look", lambda folders: folders.nothing_such)
-        trio.run(agent.look)  # which is logged, and nothing more
-    trio.run(agent.look)
+        trio.run(agent.poll)  # which is logged, and nothing more
+    trio.run(agent.poll)
     again = reports.next()
     assert not again.HasField("description") and not again.conditions_changed
 
     write(tmp_path, "a.json", "/dev/null")
     (tmp_path / "b.json").write_text("{")
     (tmp_path / "c.yaml").write_text("[")
-    trio.run(agent.look)
+    trio.run(agent.poll)
     changed = reports.next()
     assert [each.name for each in changed.description.devices] == ["null"]
     assert changed.description.hostname == "here"
     assert "b.json: it is not JSON" in changed.conditions[0].message and "1 more" in changed.conditions[0].message
     for name in ("a.json", "b.json", "c.yaml"):
         (tmp_path / name).unlink()
-    trio.run(agent.look)
+    trio.run(agent.poll)
     last = reports.next()
     assert last.HasField("description") and not last.description.devices
     assert last.conditions_changed and not last.conditions

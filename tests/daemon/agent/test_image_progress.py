@@ -14,7 +14,7 @@ from daemon.agent.images.agent import ImageAgent
 from daemon.agent.images.sources import ImageSources
 from daemon.agent.reports import Reports
 from daemon.agent.task_failure import TaskFailure
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -57,7 +57,7 @@ def test_every_task_that_waits_for_an_image_tells_its_progress(monkeypatch: pyte
         view = HostView()
         image = objects.Image(manifest_digest="big", size_bytes=100 * MIB, node_ids=["other"])
         view.apply(HostState(put=[HostItem(key="image/big", image=image)]))
-        agent = ImageAgent(SlowStore(), None, view, None, Reports(), Room(100, 0), "own")  # type: ignore[arg-type]
+        agent = ImageAgent(SlowStore(), None, view, None, Reports(), ImageSpace(100, 0), "own")  # type: ignore[arg-type]
         async with trio.open_nursery() as nursery:
             for steps in told:
                 nursery.start_soon(agent.ensure, "big", "big:1", steps.append)
@@ -71,6 +71,6 @@ def test_every_task_that_waits_for_an_image_tells_its_progress(monkeypatch: pyte
 
 
 def test_an_image_that_no_host_has_fails_the_task() -> None:
-    agent = ImageAgent(SlowStore(), None, HostView(), None, Reports(), Room(100, 0), "own")  # type: ignore[arg-type]
+    agent = ImageAgent(SlowStore(), None, HostView(), None, Reports(), ImageSpace(100, 0), "own")  # type: ignore[arg-type]
     with pytest.raises(TaskFailure, match="no host holds it"):
         trio.run(agent.ensure, "big", "big:1", print)

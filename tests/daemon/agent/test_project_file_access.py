@@ -11,7 +11,7 @@ import trio.testing
 
 from daemon.agent import project_file_access as access
 from daemon.node.errors import Kind, Refused
-from daemon.workloads.images.blob_sending import BlobSending
+from daemon.workloads.images.blob_sending import BlobSender
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import image_name
@@ -79,7 +79,7 @@ class Blobs:
 def test_blobs_of_project_files_are_refused_to_a_host_without_such_a_task() -> None:
     readers = {"busy"}
     images: Any = Blobs()
-    sending = BlobSending(images, 0, lambda reader, files: files == FILES and reader in readers)
+    sending = BlobSender(images, 0, lambda reader, files: files == FILES and reader in readers)
     sent: list[bytes] = []
 
     async def send(reply: host.ReadBlobReply) -> None:

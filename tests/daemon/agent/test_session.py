@@ -29,7 +29,9 @@ class Path(LocalTransport):
     """A line whose stream and datagrams can be cut, each by itself."""
 
     def __init__(self, world: World) -> None:
-        super().__init__(lambda receive, send: world.sessions.serve(NODE, receive, send), world.sessions.answer_pulse)
+        super().__init__(
+            lambda receive, send: world.sessions.serve(NODE, receive, send), world.sessions.answer_heartbeat
+        )
         self._world = world
 
     async def read(self) -> HostInstruction | None:
@@ -164,12 +166,12 @@ def test_a_pulse_counts_once_and_only_with_the_key_of_its_session() -> None:
         world.datagrams_pass = False
         await trio.sleep(0.6)
         held = world.pulses[-1]
-        forged = heartbeats.write_pulse(bytes(heartbeats.KEY_BYTES), NODE, heartbeats.Pulse(99, 2, 2))
+        forged = heartbeats.write_heartbeat(bytes(heartbeats.KEY_BYTES), NODE, heartbeats.HeartbeatDatagram(99, 2, 2))
         damaged = [held[:at] + bytes([held[at] ^ 1]) + held[at + 1 :] for at in range(len(held))]
         for wrong in (forged, world.pulses[-2], *damaged, *(held[:length] for length in range(len(held)))):
-            assert world.sessions.answer_pulse(wrong) is None
-        assert world.sessions.answer_pulse(held) is not None
-        assert world.sessions.answer_pulse(held) is None
+            assert world.sessions.answer_heartbeat(wrong) is None
+        assert world.sessions.answer_heartbeat(held) is not None
+        assert world.sessions.answer_heartbeat(held) is None
 
     in_session(body)
 

@@ -20,7 +20,7 @@ from daemon.node.host import view as host_view
 from daemon.node.host.saved_view import SavedView
 from daemon.server.fairwayd import keep_private
 from daemon.state.draft import Draft
-from daemon.state.permissions import LOG_RECEIVER, Asker, asks, refused
+from daemon.state.permissions import LOG_RECEIVER, Requester, refused, required_access
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
@@ -125,9 +125,9 @@ def test_operators_may_limit_where_logs_go_on_a_host() -> None:
             options={"syslog-address": "tcp+tls://127.0.0.1:6514", "syslog-tls-key": "/etc/ssl/private/host.pem"},
         )
     )
-    asker, limit = Asker("default", "shop", "web"), objects.Permission(kind=LOG_RECEIVER, limit=True)
+    asker, limit = Requester("default", "shop", "web"), objects.Permission(kind=LOG_RECEIVER, limit=True)
     own = objects.HostPermissions()
-    asked = asks(spec)
+    asked = required_access(spec)
     assert [ask.value for ask in asked] == ["tcp+tls://127.0.0.1:6514", "/etc/ssl/private/host.pem"]
     assert not refused(asked, asker, "node", own, [])
     assert refused(asked, asker, "node", own, [limit]) == list(asked)
@@ -139,7 +139,7 @@ def test_operators_may_limit_where_logs_go_on_a_host() -> None:
             driver=objects.Logging.DRIVER_FLUENTD, options={"fluentd-address": "logs.example.org:24224"}
         )
     )
-    assert not asks(journal) and not asks(elsewhere)
+    assert not required_access(journal) and not required_access(elsewhere)
 
 
 @pytest.mark.parametrize("allowed", [False, True])

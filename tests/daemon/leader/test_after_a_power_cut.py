@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from daemon.leader.liveness.plan import Limits, plan_liveness
-from daemon.leader.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
+from daemon.leader.orchestration.balancing.rebalance import QUIET_PERIOD_MS, Round, plan_rebalancing
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
 from daemon.state.draft import Draft
@@ -85,7 +85,7 @@ class PowerCut:
             [],
             list(store.table(objects.Task)),
             self.model.now_unix_ms,
-            spreads_again=cluster.rebalancing.after_return,
+            rebalance_pending=cluster.rebalancing.after_return,
         )
         return [each.message for each in cluster_findings(facts) if each.check == "hosts"]
 
@@ -124,7 +124,7 @@ def test_the_wait_has_an_end_and_a_late_host_gets_its_share_again() -> None:
     cut.run(80)
     assert "came back late" in cut.findings()[0]
     round_ = Round()
-    for _ in range(AFTER_MS * 3 // 500):
+    for _ in range(QUIET_PERIOD_MS * 3 // 500):
         look, builder = run_plan(
             plan_rebalancing, Draft(model.store, model.now_unix_ms, model.new_id), round_, lambda: False
         )

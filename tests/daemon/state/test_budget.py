@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.server.api.control.views import service_view
-from daemon.state.budget import budget_text, required_slots, standing_of
+from daemon.state.budget import budget_status, budget_text, required_slots
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
@@ -196,7 +196,7 @@ def test_no_plan_takes_away_more_than_the_budget_allows(
         model.plan()
         after = _available(model)
         nodes = {node.meta.id: node for node in model.store.table(objects.Node)}
-        standing = standing_of(model.service("db"), model.tasks("db"), nodes)
+        standing = budget_status(model.service("db"), model.tasks("db"), nodes)
         assert not before - after or len(after) >= standing.required
         if operation == "step":
             model.unready = lambda task: False

@@ -6,7 +6,7 @@ import pytest
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.state.permissions import Ask, Asker, asks, confines, refused
+from daemon.state.permissions import HostAccess, Requester, confines, refused, required_access
 from daemon.workloads.commands.nodes import plan_remove_node
 from daemon.workloads.commands.permissions import permission_views, plan_allow, plan_disallow
 from proto import control_pb2 as control
@@ -17,7 +17,7 @@ from tests.daemon.cluster_model import app_spec
 from tests.daemon.permissions import allow, bind, spec, strict_hosts
 from tests.daemon.plans import run_plan, transaction_of
 
-WEB = Asker("default", "shop", "web")
+WEB = Requester("default", "shop", "web")
 
 
 def test_a_deploy_names_all_that_no_host_allows_and_the_commands_that_do() -> None:
@@ -83,12 +83,12 @@ def test_dockers_socket_is_left_out_with_words_on_what_to_do_instead() -> None:
     ],
 )
 def test_a_permission_reaches_its_own_hosts_apps_and_paths(permission: Permission, allowed: bool) -> None:
-    ask = Ask(Permission.KIND_MOUNT, "/srv/media", writable=True)
+    ask = HostAccess(Permission.KIND_MOUNT, "/srv/media", writable=True)
     assert (not refused([ask], WEB, "here", HostPermissions(), [permission])) == allowed
 
 
 def test_a_hosts_configuration_adds_to_what_the_cluster_allows() -> None:
-    asked = asks(spec(mounts=[bind("/srv")], host_network=True).container)
+    asked = required_access(spec(mounts=[bind("/srv")], host_network=True).container)
     assert len(refused(asked, WEB, "here", HostPermissions(), [])) == 2
     assert not refused(asked, WEB, "here", HostPermissions(mounts=["/srv"], host_network=True), [])
 
@@ -194,7 +194,7 @@ def test_volumes_that_are_something_else_become_mounts() -> None:
 def test_a_run_of_a_service_may_what_the_service_may() -> None:
     task = objects.Task(meta=objects.Meta(tenant="default"), app="shop", service="web-run-ab12")
     task.spec.job.once = True
-    assert Asker.of(task) == WEB
+    assert Requester.of(task) == WEB
 
 
 def test_what_was_allowed_on_a_host_goes_with_it() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.leader.orchestration.balancing.rebalance import Balance, left_alone
+from daemon.leader.orchestration.balancing.rebalance import Balance, why_unmovable
 from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -105,7 +105,7 @@ def test_each_move_makes_it_strictly_better_so_that_every_row_of_moves_ends(
     count = 0
     while move := next(filter(None, (balance.best_move(each, model.now_unix_ms) for each in services)), None):
         service = model.store.get(objects.Service, move.task.service_id)
-        assert service is not None and not left_alone(draft, service, nodes)
+        assert service is not None and not why_unmovable(draft, service, nodes)
         assert places[move.task.meta.id] == move.source.meta.id
         balance.make(move)
         places[move.task.meta.id] = move.target.meta.id

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.state.dependencies import waits_for
-from daemon.state.tasks import after_end, backoff_ms
+from daemon.state.tasks import backoff_ms, next_restart
 from proto import objects_pb2 as objects
 from spec.words import bytes_text, cpu_text, duration_text, names_text
 
@@ -29,7 +29,7 @@ EXITED, FAILED, LOST = objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, obj
 def test_conditions(condition: int, state: int, exit_code: int, again: bool) -> None:
     task = objects.Task(status=objects.TaskStatus(state=state, exit_code=exit_code))  # type: ignore[arg-type]
     task.spec.restart.condition = condition  # type: ignore[assignment]
-    assert (after_end(task, 0) is not None) is again
+    assert (next_restart(task, 0) is not None) is again
 
 
 def test_delays_double_up_to_five_minutes_from_what_the_policy_says() -> None:
@@ -41,7 +41,7 @@ def test_delays_double_up_to_five_minutes_from_what_the_policy_says() -> None:
 def test_a_window_decides_what_counts_as_a_failure_in_a_row() -> None:
     for ran_ms, attempt in ((5_000, 4), (10_000, 1)):
         status = objects.TaskStatus(state=FAILED, started_unix_ms=1_000, finished_unix_ms=1_000 + ran_ms)
-        restart = after_end(objects.Task(attempt=3, status=status), 0)
+        restart = next_restart(objects.Task(attempt=3, status=status), 0)
         assert restart is not None
         assert restart.attempt == attempt
 

@@ -15,7 +15,7 @@ from daemon.agent.garbage.agent import GarbageCollector
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.system import System
 from daemon.node.host.view import HostView
 from daemon.node.metrics import Registry
@@ -177,7 +177,7 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
 
     async def body(runtime: Runtime) -> None:
         loaded = [await load(runtime, path) for path in paths]
-        view, reports, room = HostView(), Reports(), Room(85, 75)
+        view, reports, room = HostView(), Reports(), ImageSpace(85, 75)
         items = []
         for number, image in enumerate(loaded):
             known = objects.Image(manifest_digest=image.manifest_digest, size_bytes=image.size_bytes)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
-from daemon.access.revocations import plan_return, revocation_key
+from daemon.access.revocations import plan_restore_revocations, revocation_key
 from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account, Revocation
 from proto.audit_pb2 import AuditRecord
@@ -184,7 +184,7 @@ def test_a_person_who_was_revoked_after_a_backup_stays_out_after_the_restore(
         revocation_key(cluster.store, old.daemon.parts.identity),
     )
     changed.banned.subject = "somebody else"
-    assert run_plan(plan_return, Draft(Store(), 1, str), [changed], False, key)[0] == []
+    assert run_plan(plan_restore_revocations, Draft(Store(), 1, str), [changed], False, key)[0] == []
     old.cut_power()
     worker.kill_daemon()
     worker.start_daemon()

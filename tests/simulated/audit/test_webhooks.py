@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from daemon.monitoring.webhooks import http
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.node.http_client import STATUS_S_MAX
 from daemon.state.webhooks import TENANT_WEBHOOKS_MAX
 from tests.simulated.access.accounts import add_account, add_tenant, grant
@@ -25,13 +25,13 @@ class Receivers:
         self.bodies: dict[str, list[dict[str, Any]]] = defaultdict(list)
         self.down: set[str] = set()
 
-    async def post(self, url: str, body: bytes, *_: Any) -> Answer:
+    async def post(self, url: str, body: bytes, *_: Any) -> DeliveryResult:
         name = url.removeprefix("https://").removesuffix(".invalid")
         await trio.sleep(STATUS_S_MAX if name == "silent" else 0.01)
         if name in (*self.down, "silent"):
-            return Answer(f"{name} answers with status 400", again=name == "silent")
+            return DeliveryResult(f"{name} answers with status 400", again=name == "silent")
         self.bodies[name].append(json.loads(body))
-        return Answer()
+        return DeliveryResult()
 
     def got(self, name: str, field: str) -> list[dict[str, Any]]:
         return [each for body in self.bodies[name] for each in body.get(field, ())]

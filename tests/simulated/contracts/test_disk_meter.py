@@ -15,7 +15,7 @@ import trio
 
 from daemon.agent.disk_guard.file_system import FileSystem
 from daemon.agent.disk_guard.meter import DEPTH_MAX, ENTRIES_AT_ONCE, DiskMeter, Scan
-from daemon.agent.disk_guard.model import Amount, Owned, Place
+from daemon.agent.disk_guard.model import Amount, Location, LocationInfo
 from proto.disk_pb2 import DiskStop
 from tests.open_files import open_files
 from tests.simulated.contracts.signatures import assert_same_signatures
@@ -95,7 +95,7 @@ def test_many_files_in_one_place_do_not_hold_up_the_others(
         (tmp_path / name).mkdir()
         for number in range(count):
             (tmp_path / name / str(number)).touch()
-        places[Place(DiskStop.PLACE_VOLUME, name)] = Owned(tmp_path, tmp_path / name, "red", (name,))
+        places[Location(DiskStop.PLACE_VOLUME, name)] = LocationInfo(tmp_path, tmp_path / name, "red", (name,))
     steps = iter(range(1000))
     monkeypatch.setattr(meter, "working_s", lambda: next(steps) * 0.008)  # two steps fit into a slice
     system = FileSystem(meter, tmp_path, keeps_ballast=False)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from daemon.node.config.sections import Config, HostConfig, ResourcesConfig
-from daemon.node.host.disk_space import used_and_whole_bytes
+from daemon.node.host.disk_space import used_and_total_bytes
 from daemon.node.host.listeners import HostListeners
 from daemon.node.host.system import System
 from daemon.node.ids import new_id
@@ -67,7 +67,7 @@ def test_a_host_describes_itself_within_its_configuration(
     assert counters.memory_bytes == usage.memory_bytes and 0 < counters.memory_available_bytes <= usage.memory_bytes
     assert system.disks()[0].size_bytes == usage.disks[0].size_bytes and not system.usage(disks=False).disks
     assert "lo" not in counters.interfaces
-    used, whole = used_and_whole_bytes(system.statvfs(tmp_path))
+    used, whole = used_and_total_bytes(system.statvfs(tmp_path))
     assert 0 < used < whole and system.write_error(tmp_path) == ""
 
 

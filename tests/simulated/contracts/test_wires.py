@@ -20,7 +20,7 @@ from daemon.node.identity.certificates import CertificateAuthority
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
 from daemon.node.rpc import peers
-from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.access import AccessContext, Gate
 from daemon.node.rpc.relay import host_method, relay
 from net.probes.socket import ProbeSocket
 from proto.control_pb2 import LocalStatusRequest
@@ -397,7 +397,7 @@ async def test_new_handshakes_follow_the_bundle_of_cas_and_open_connections_do_n
 
 @contract
 async def test_port_is_served_once(hosts: TwoHosts) -> None:
-    gate, tls = Gate(lambda: Standing(None, lambda _: None)), NodeTls(hosts.identity)
+    gate, tls = Gate(lambda: AccessContext(None, lambda _: None)), NodeTls(hosts.identity)
     async with hosts.serving():
         with pytest.raises(Refused, match="cannot listen"):
             async with hosts.server.port_server(hosts.address, hosts.port, tls, gate, [], []):

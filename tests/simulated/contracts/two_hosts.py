@@ -21,7 +21,7 @@ import trio
 
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
-from daemon.node.rpc.access import Gate, Standing
+from daemon.node.rpc.access import AccessContext, Gate
 from daemon.node.rpc.service import HOST, Method, service_handler
 from daemon.server.machine import Machine
 from proto import host_pb2
@@ -43,7 +43,7 @@ async def serving(
 ) -> AsyncIterator[trio.Nursery]:
     """The Host service with these methods; every caller of the cluster is a voter. Yields the nursery of handlers."""
     everything = {Method(each, "").python_name: None for each in HOST.methods} | methods
-    gate = Gate(lambda: Standing(identity.cluster_id, lambda _: objects.Node(role=objects.NODE_ROLE_VOTER)))
+    gate = Gate(lambda: AccessContext(identity.cluster_id, lambda _: objects.Node(role=objects.NODE_ROLE_VOTER)))
     async with trio.open_nursery() as outer:
         handlers_nursery = await outer.start(_nursery)
         handlers = [service_handler(HOST, SimpleNamespace(**everything), machine.portal(handlers_nursery), redirect)]

@@ -97,14 +97,14 @@ def test_each_restore_begins_a_history_and_a_plain_one_is_no_rehearsal(world: Wo
 def test_a_daemon_that_would_ignore_the_option_restores_nothing(
     one: Cluster, passphrase: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    received = disaster._received
+    received = disaster._receive_backup
 
     async def without_the_field(*arguments: Any) -> Any:
         request = await received(*arguments)
         request.ClearField("rehearsal")
         return request
 
-    monkeypatch.setattr(disaster, "_received", without_the_field)
+    monkeypatch.setattr(disaster, "_receive_backup", without_the_field)
     backup = (str(one.folder / "backup"), "--passphrase-file", passphrase)
     one.fairway("backup", "create", *backup)
     fresh = one.new_host()

@@ -12,7 +12,7 @@ from collections import defaultdict
 
 from daemon.state import constraints
 from daemon.state.leases import host_ports
-from daemon.state.services import follows_hosts, gets_traffic, is_job
+from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, done_well, ended, has_local_data, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
@@ -53,7 +53,7 @@ class Decision:
 
     def _slots(self) -> set[int]:
         spec = self.service.spec
-        if not follows_hosts(spec):
+        if not is_global(spec):
             return set(range(1, spec.replicas + 1))
         needed = constraints.parse_all(spec.constraints)
         there = {task.node_id for task in self.before if alive(task)}
@@ -150,7 +150,7 @@ class Budgets:
             slot for slot, task in newest.items() if not (decision.is_old(task) or serving(task) or done_well(task))
         }
         on_the_way = (stopping | starting) & decision.slots - set(service.rollout.failed_slots)
-        if follows_hosts(service.spec):
+        if is_global(service.spec):
             on_the_way -= {node.network.ordinal for node in decision.nodes.values() if decision.is_away(node.meta.id)}
         updating &= on_the_way
         touched = {task.slot for task in decision.created if not decision.is_old(task)}

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cli.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
-from daemon.state.services import follows_hosts, is_job
+from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import ended, kept, wanted
 from proto import objects_pb2 as objects
@@ -140,7 +140,7 @@ class Commands:
         if any(task.generation != service.generation and not ended(task) for task in tasks):
             return "still has old tasks"
         slots = {task.slot for task in tasks if wanted(task)}
-        slots = slots if follows_hosts(service.spec) else set(range(1, service.spec.replicas + 1))
+        slots = slots if is_global(service.spec) else set(range(1, service.spec.replicas + 1))
         slots -= away
         for task in tasks:
             life = lives.get(task.meta.id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.state.services import follows_hosts, is_job
+from daemon.state.services import is_global, is_job
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -42,7 +42,7 @@ class Migrations:
     def _check(self, task: objects.Task, job: objects.Service, generation: int) -> None:
         runs = [run.wanted for run in job.runs if run.generation >= generation]
         needed = min(runs, default=1) if is_job(job.spec) else job.spec.replicas
-        if not needed or not (job.spec.replicas or follows_hosts(job.spec)):
+        if not needed or not (job.spec.replicas or is_global(job.spec)):
             return  # scaled to 0, or no host matches
         done = sum(
             life.task.service_id == job.meta.id and life.task.generation >= generation and life.succeeded

@@ -9,7 +9,7 @@ import pytest
 from daemon.access.revocations import revocation_key
 from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of
-from daemon.node.identity.file_sealing import prepared
+from daemon.node.identity.file_sealing import prepare_file
 from daemon.node.identity.key_wrapping import unwrap
 from daemon.node.identity.registry_sealing import sealed_password
 from daemon.node.identity.sealing import SealBroken, new_key, unseal
@@ -42,7 +42,7 @@ secrets:
 
 
 def secret_under(cluster: Cluster, key: bytes) -> objects.TaskFile:
-    file = prepared(objects.FILE_KIND_SECRET, "default", "odd", b"x", cluster_of(cluster.store).meta.id, key)
+    file = prepare_file(objects.FILE_KIND_SECRET, "default", "odd", b"x", cluster_of(cluster.store).meta.id, key)
     file.meta.id, file.version = new_id(), 1
     return file
 

@@ -246,7 +246,7 @@ class VolumeCluster(ClusterModel):
             return "changes"
         if any(each.discard or not each.handle for each in volume.snapshots):
             return "has a snapshot under way"
-        if everyone and not len(claims.whole_copies(volume)) == len(volume.copies) == volume.storage.copies:
+        if everyone and not len(claims.complete_copies(volume)) == len(volume.copies) == volume.storage.copies:
             return "lacks copies, or has too many"
         return ""
 

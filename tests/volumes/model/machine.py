@@ -174,9 +174,9 @@ class Machine:
         observer = _VolumeObserver(self._config, System(self._config), None, self._plain, self.view)
         items = await observer.items(Need((), (), {}, self._tasks.__contains__, self.view.complete), 0)
         planned = garbage_plan.plan(await observer.file_systems(), items, 0, 100, 100, {"volume"})
-        for each in planned.going:
+        for each in planned.removals:
             await self._plain.remove(each.item.id)
-        return [each.item.id for each in planned.going]
+        return [each.item.id for each in planned.removals]
 
     async def cut(self, commit_journal: bool = False) -> None:
         """A power cut: what was not synced is lost. The disk is back afterwards if it was missing."""

@@ -19,7 +19,7 @@ from proto.process import clock
 from raft.store import ChangeBatch
 
 POLL_INTERVAL_S = 60.0
-DELETED_TOGETHER_MAX = 1_000
+DELETE_BATCH_MAX = 1_000
 CLOCK_JUMP_S_MIN = 3_600.0
 EXPIRY_PAUSE_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
 
@@ -45,12 +45,12 @@ class RetentionController:
         await self._index.catch_up()
         retention, entries = retention_of(self._voter.store), self._index.entries
         oldest_unix_ms = clock.unix_ms() - retention.age_ms_max if self._trusts_clock() else 0
-        if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETED_TOGETHER_MAX]):
+        if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETE_BATCH_MAX]):
             return
         excess = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
-        for first in range(0, len(excess), DELETED_TOGETHER_MAX):
+        for first in range(0, len(excess), DELETE_BATCH_MAX):
             await self._voter.leading().writer.commit(
-                partial(_delete, entries=excess[first : first + DELETED_TOGETHER_MAX])
+                partial(_delete, entries=excess[first : first + DELETE_BATCH_MAX])
             )
 
     def _trusts_clock(self) -> bool:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from daemon.leader.orchestration.balancing.rebalance import left_alone, under_way
+from daemon.leader.orchestration.balancing.rebalance import move_in_progress, why_unmovable
 from daemon.leader.orchestration.placement.candidate import candidate_of
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.scheduler import Scheduler
-from daemon.node.host.conditions import BARRING, barring, left_since_unix_ms
+from daemon.node.host.conditions import BLOCKING, blocking_conditions, evicting_since_unix_ms
 from daemon.state.draft import Draft
-from daemon.state.migration import begin_move, moves
+from daemon.state.migration import begin_move, is_move
 from daemon.state.tasks import age_key, wanted
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
@@ -26,14 +26,14 @@ AT_ONCE_MAX = 2
 EVERY_MS = 5_000
 
 
-def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[objects.Node]:
+def hosts_to_evict_from(nodes: Collection[objects.Node], now_unix_ms: int) -> list[objects.Node]:
     """Returns the hosts under pressure for long enough, longest first; none if over half of all hosts are unhealthy."""
-    under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or barring(node)]
+    under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or blocking_conditions(node)]
     if 2 * len(under_pressure) > len(nodes):
         return []
     found = []
     for node in under_pressure:
-        since_unix_ms = left_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
+        since_unix_ms = evicting_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
             found.append((since_unix_ms, node.meta.name, node))
     return [node for _, _, node in sorted(found, key=lambda one: one[:2])]
@@ -43,11 +43,11 @@ def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
     """Starts the next move off a host under pressure, if one is due and possible."""
     draft.boundary = boundary
     nodes = draft.store.table(objects.Node).by_id()
-    leaving = hosts_to_leave(nodes.values(), draft.now_unix_ms)
+    leaving = hosts_to_evict_from(nodes.values(), draft.now_unix_ms)
     cluster = next(iter(draft.store.table(objects.Cluster)), None)
     if not leaving or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > draft.now_unix_ms:
         return
-    if sum(under_way(draft, task) for task in draft.store.table(objects.Task).where(moves)) >= AT_ONCE_MAX:
+    if sum(move_in_progress(draft, task) for task in draft.store.table(objects.Task).where(is_move)) >= AT_ONCE_MAX:
         return
     scheduler = Census(draft, nodes).scheduler
     for source in leaving:
@@ -65,7 +65,7 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
     for task in draft.store.table(objects.Task).by("node", source.meta.id):
         if task.service_id not in services:
             service = draft.get(objects.Service, task.service_id)
-            free = service is not None and draft.isolate(task.service_id, left_alone, draft, service, nodes) == ""
+            free = service is not None and draft.isolate(task.service_id, why_unmovable, draft, service, nodes) == ""
             services[task.service_id] = service if free else None
         if wanted(task) and services[task.service_id] is not None:
             there.append(task)
@@ -77,7 +77,7 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
         target = None if isinstance(candidate, str) else scheduler.place(candidate).node
         if target is None or target.meta.id == source.meta.id:
             return False
-        words = BARRING[barring(source)[0]][0]
+        words = BLOCKING[blocking_conditions(source)[0]][0]
         begin_move(draft, service, task.slot, target, f"{source.meta.name} has {words}")
         return True
 

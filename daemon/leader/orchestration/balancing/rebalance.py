@@ -19,13 +19,13 @@ from daemon.leader.orchestration.placement.candidate import candidate_of
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbers
 from daemon.leader.orchestration.placement.ranking import spread_keys
-from daemon.leader.orchestration.services.rollout import tracked
-from daemon.state.budget import bounded, standing_of, stops_first
-from daemon.state.companions import format_shared, owner_name, shares, sharing_services
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
+from daemon.state.budget import budget_status, has_budget, stops_first
+from daemon.state.companions import format_shared, is_companion, owner_name, sharing_services
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
-from daemon.state.migration import READY_MS_MAX, begin_move, moves, wanted_at_all
-from daemon.state.services import follows_hosts, is_job
+from daemon.state.migration import READY_MS_MAX, begin_move, is_move, is_rebalancing_enabled
+from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, pending, settled, wanted
 from proto import objects_pb2 as objects
@@ -34,7 +34,7 @@ from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
 
 LOAD_STEP = LOAD_PARTS // 10  # the old host must be this much fuller than the new one will be
-GIVEN_UP_MS = 1_800_000  # a service is skipped this long after a moved task failed to become ready
+FAILED_MOVE_BACKOFF_MS = 1_800_000  # a service is skipped this long after a moved task failed to become ready
 MOVES_PLANNED_MAX = 500
 OutOfTime = Callable[[], bool]
 Ranked = tuple[int, tuple[int, ...], int, int]  # level, negated gains there and below, old and new host
@@ -51,36 +51,36 @@ class Move:
     why: str
 
 
-def left_alone(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> str:
+def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> str:
     """Returns why the service's tasks must not be moved, for now or ever; empty if they may be."""
     spec, tasks = service.spec, draft.tasks_of(service.meta.id)
     if service.removing:
         return "it is being removed"
-    if is_job(spec) or follows_hosts(spec):
+    if is_job(spec) or is_global(spec):
         return "its tasks run to their end" if is_job(spec) else "it has one task on each host"
-    if shares(spec):
+    if is_companion(spec):
         return f"its tasks are where those of {owner_name(spec)} are, whose {format_shared(spec)} they share"
     if stops_first(spec) or data_mounts(spec) or any(task.status.keeps_data for task in tasks if wanted(task)):
         return "its tasks keep data in volumes, or are the only ones of their slots"
     for other in sharing_services(draft, service):
-        if _needs_more_than_any_host(other.spec):
+        if _has_host_requirements(other.spec):
             return f"the tasks of {other.meta.name}, which share its {format_shared(other.spec)}, may not fit elsewhere"
     if spec.resources.devices:
         return "its tasks hold devices of their hosts"
     if spec.update.order == objects.UPDATE_ORDER_STOP_FIRST:
         return "its tasks stop before others start (update_config.order)"
-    if service.HasField("traffic") or tracked(service):
+    if service.HasField("traffic") or rollout_unfinished(service):
         return "its rollout goes on"
     there = [task for task in tasks if wanted(task)]
     if len(there) != spec.replicas or not all(_at_rest(draft, service, task, nodes) for task in there):
         return "not all of its tasks have been ready for a moment"
     if any(not wanted(task) and assigned(task) and not ended(task) for task in tasks):
         return "tasks of it are being stopped"
-    if bounded(spec) and standing_of(service, tasks, nodes).room < 0:
+    if has_budget(spec) and budget_status(service, tasks, nodes).room < 0:
         return "its disruption budget"
     for cluster in draft.store.table(objects.Cluster):
         for each in cluster.rebalancing.given_up:
-            if each.service_id == service.meta.id and each.unix_ms + GIVEN_UP_MS > draft.now_unix_ms:
+            if each.service_id == service.meta.id and each.unix_ms + FAILED_MOVE_BACKOFF_MS > draft.now_unix_ms:
                 return "a task of it did not get ready on another host lately"
     return ""
 
@@ -130,7 +130,7 @@ class Balance:
     def _movable(self, service: objects.Service) -> Sequence[objects.Task]:
         if service.meta.id not in self._tasks:
             tasks = [task for task in self._draft.tasks_of(service.meta.id) if wanted(task)]
-            self._tasks[service.meta.id] = [] if left_alone(self._draft, service, self._nodes) else tasks
+            self._tasks[service.meta.id] = [] if why_unmovable(self._draft, service, self._nodes) else tasks
         return self._tasks[service.meta.id]
 
     def _uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
@@ -159,7 +159,7 @@ class Balance:
         if own.failures is not None:
             allowed &= own.failures == 0
         if spec_of(task).placement.affinities:
-            liking = self._scheduler.liking(task)
+            liking = self._scheduler.preference_scores(task)
             allowed &= liking >= liking[source]
         rows, level, gains = np.flatnonzero(allowed), 0, list[int]()
         for difference in self._spread(task, source):
@@ -239,25 +239,25 @@ def planned_moves(
     draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node], out_of_time: OutOfTime
 ) -> tuple[list[Move], bool]:
     """Returns the moves for the current cluster in order, and whether it found all within its limits."""
-    balance, moves = Balance(draft, nodes), list[Move]()
+    balance, is_move = Balance(draft, nodes), list[Move]()
     again = True
     while again:
         again = False
         for service in services:
             while (move := balance.best_move(service, draft.now_unix_ms)) is not None:
-                if len(moves) >= MOVES_PLANNED_MAX:
-                    return moves, False
+                if len(is_move) >= MOVES_PLANNED_MAX:
+                    return is_move, False
                 balance.make(move)
-                moves.append(move)
+                is_move.append(move)
                 again = True
                 if out_of_time():  # one large service may have hundreds
-                    return moves, False
+                    return is_move, False
             if out_of_time():
-                return moves, False
-    return moves, True
+                return is_move, False
+    return is_move, True
 
 
-def _needs_more_than_any_host(spec: objects.ServiceSpec) -> bool:
+def _has_host_requirements(spec: objects.ServiceSpec) -> bool:
     """Returns whether the spec has requirements that a host chosen for another service's task may not meet."""
     asked = spec.resources
     reserves = asked.cpu_reserved_millis or asked.memory_reserved_bytes or asked.devices
@@ -280,7 +280,7 @@ def _at_rest(draft: Draft, service: objects.Service, task: objects.Task, nodes: 
 
 
 MOVES_A_MINUTE_MAX = 10  # default of the cluster setting
-AFTER_MS = 60_000  # automatic rebalancing waits until nothing has changed for this long
+QUIET_PERIOD_MS = 60_000  # automatic rebalancing waits until nothing has changed for this long
 MOVES_AT_ONCE_MAX = 4
 
 Name = tuple[str, str, str]
@@ -296,9 +296,9 @@ class Round:
 
 @dataclass(frozen=True)
 class RebalanceResult:
-    """Holds the earliest useful time for the next poll (`again_unix_ms`) and where that poll resumes (`round`)."""
+    """Holds the earliest useful time for the next poll (`next_poll_unix_ms`) and where that poll resumes (`round`)."""
 
-    again_unix_ms: int
+    next_poll_unix_ms: int
     round: Round
 
 
@@ -313,7 +313,7 @@ def plan_rebalancing(
     draft.boundary = boundary
     draft.needs(WORKLOADS_LEVEL)
     for cluster in draft.store.table(objects.Cluster):
-        if wanted_at_all(cluster):
+        if is_rebalancing_enabled(cluster):
             return RebalanceResult(*_poll(draft, cluster, round_, out_of_time, boundary.end_round))
     return RebalanceResult(draft.now_unix_ms, Round())
 
@@ -325,11 +325,11 @@ def _poll(
     pause_ms = 60_000 // (cluster.rebalance.moves_a_minute_max or MOVES_A_MINUTE_MAX)
     if state.moved_unix_ms + pause_ms > now:
         return state.moved_unix_ms + pause_ms, round_
-    moving = [task for task in draft.store.table(objects.Task).where(moves) if under_way(draft, task)]
+    moving = [task for task in draft.store.table(objects.Task).where(is_move) if move_in_progress(draft, task)]
     if len(moving) >= MOVES_AT_ONCE_MAX:
         return now, round_
     nodes = draft.store.table(objects.Node).by_id()
-    after_ms = 0 if state.asked else cluster.rebalance.after_ms or AFTER_MS
+    after_ms = 0 if state.asked else cluster.rebalance.after_ms or QUIET_PERIOD_MS
     if not state.asked and not _quiet(draft, nodes.values(), after_ms):
         return now, round_
     services = in_scope(draft.store, state.service_id if state.asked else "")
@@ -373,10 +373,10 @@ def in_scope(store: Store, service_id: str) -> Sequence[objects.Service]:
     return sorted(store.table(objects.Service), key=name_key)
 
 
-def under_way(draft: Draft, task: objects.Task) -> bool:
+def move_in_progress(draft: Draft, task: objects.Task) -> bool:
     """Returns whether the task's move is in progress: it has not settled, or the task it replaces has not ended."""
     now = draft.now_unix_ms
-    if not moves(task) or not wanted(task) or task.meta.created_unix_ms + READY_MS_MAX <= now:
+    if not is_move(task) or not wanted(task) or task.meta.created_unix_ms + READY_MS_MAX <= now:
         return False
     if not settled(task, now):
         return True

@@ -21,7 +21,7 @@ HOST_KEY = "node.id"
 
 
 @dataclass(frozen=True)
-class Guard:
+class ReverseAntiAffinity:
     """Describes a service whose tasks keep another's away: the reverse direction of its required anti-affinity."""
 
     service: str
@@ -29,12 +29,12 @@ class Guard:
     tasks: ServiceTasks
 
 
-def near(affinity: objects.Affinity) -> tuple[str, ...]:
+def topology_keys(affinity: objects.Affinity) -> tuple[str, ...]:
     """Returns the topology keys: hosts with equal values for them count as near each other."""
     return (affinity.same or HOST_KEY,)
 
 
-class Rules:
+class AffinityRules:
     """Holds the rules for a task that depend on where other tasks are. `own`: its service's tasks. `other` finds
     those of a service of its app by name. `slot`: the task's slot if a task of that slot is already placed, else 0."""
 
@@ -45,7 +45,7 @@ class Rules:
         slot: int,
         own: ServiceTasks,
         other: Callable[[str], ServiceTasks],
-        guards: Sequence[Guard],
+        guards: Sequence[ReverseAntiAffinity],
     ) -> None:
         self.own = own
         self._hosts = hosts
@@ -81,7 +81,7 @@ class Rules:
             remedy = f"move {guard.service} elsewhere, or remove its anti_affinity"
             yield Filter(Refusal(f"guard {guard.service}{where}", f"has {words}", f"have {words}", remedy), counts > 0)
 
-    def liking(self) -> Numbers:
+    def preference_scores(self) -> Numbers:
         """Returns, by host, the sum of the weights of the preferences that it meets."""
         total = self._hosts.zeros()
         for affinity in self._affinities:
@@ -100,10 +100,10 @@ class Rules:
         if self._per_node_max and self.own.slots_by_host[host] >= self._per_node_max:
             yield np.array([host]), None
         for affinity in self._own_affinities:
-            keys = near(affinity)
+            keys = topology_keys(affinity)
             if self.own.by_group(keys)[self._hosts.groups(keys)[0][host]] != 1:
                 continue
-            rows = self._hosts.rows_like(keys, host)
+            rows = self._hosts.rows_in_group(keys, host)
             if not affinity.required:
                 yield rows, _signed_weight(affinity)
             elif affinity.anti:
@@ -122,7 +122,7 @@ class Rules:
 
     def _required_filter(self, affinity: objects.Affinity) -> Filter:
         flags = self._near_flags(affinity)
-        where = _where(near(affinity))
+        where = _where(topology_keys(affinity))
         if affinity.anti:
             words = f"a task of {affinity.service}{where}"
             remedy = f"move {affinity.service} elsewhere, or make the anti_affinity optional"
@@ -135,7 +135,7 @@ class Rules:
         return Filter(Refusal(f"far {affinity.service}{where}", f"has {words}", f"have {words}", remedy), refuses)
 
     def _near_flags(self, affinity: objects.Affinity) -> Flags:
-        keys = near(affinity)
+        keys = topology_keys(affinity)
         tasks = self._of[affinity.service]
         counts = tasks.others_by_group(self._slot, keys) if tasks is self.own else tasks.by_group(keys)
         flags: Flags = counts[self._hosts.groups(keys)[0]] > 0

@@ -7,19 +7,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from daemon.leader.orchestration.placement.message_size import hosts_without_room
 from daemon.leader.orchestration.placement.scheduler import Barred, Candidate
 from daemon.node.errors import Refused
-from daemon.state.claims import needs_claim, why_closed
-from daemon.state.companions import format_shared, shares, to_join
-from daemon.state.cordons import comes_back
+from daemon.state.claims import needs_claim, unavailable_reason
+from daemon.state.companions import format_shared, is_companion, task_to_join
+from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
+from daemon.state.handover import data_host, inherited, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.rehearsal import is_rehearsal
-from daemon.state.services import follows_hosts, hosts_of_slots, is_ordered, network_of
+from daemon.state.services import hosts_of_slots, is_global, is_ordered, network_of
 from daemon.state.task_revisions import set_init_digests
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, gone, kept, named_volumes, resumable, serving, wanted
-from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
+from daemon.state.volumes import bind, leave_host, volume_of, without_lost_hosts
 from proto import objects_pb2 as objects
 from spec.rehearsal import HELD_BACK
 from spec.volumes.storage import CSI
@@ -65,7 +65,7 @@ def candidate_of(
             return f"volume {name} does not exist: deploy app {task.app} again to make it"
         if volume.storage.driver == CSI and is_rehearsal(draft.store):
             return f"{HELD_BACK}: volume {name} is from a CSI driver"
-        if closed := why_closed(volume, nodes):
+        if closed := unavailable_reason(volume, nodes):
             return closed
         volumes.append(volume)
     reason = (
@@ -75,14 +75,14 @@ def candidate_of(
     )
     if reason:
         return reason
-    volumes = off_lost_hosts(volumes, nodes)
-    home, before = home_of(draft, task, nodes)
-    if home and comes_back(nodes[home]):
+    volumes = without_lost_hosts(volumes, nodes)
+    home, before = data_host(draft, task, nodes)
+    if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if before is not None and not wanted(before):
         return waits_to_inherit(before, nodes)
     node_id = ""
-    if follows_hosts(spec_of(task)):
+    if is_global(spec_of(task)):
         node_id = next(iter(hosts_of_slots(draft.store, [task.slot], nodes)), "")
         if not node_id:
             return "its host has left the cluster"
@@ -90,9 +90,9 @@ def candidate_of(
         node_id = task.move.node_id
         if node_id not in nodes:
             return "the target host has left the cluster"
-    if not shares(spec_of(task)):
+    if not is_companion(spec_of(task)):
         return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, task, volumes, nodes, node_id))
-    owner = to_join(draft, task, nodes)
+    owner = task_to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
     for volume in volumes:
@@ -115,7 +115,7 @@ def _writable_remote(spec: objects.ServiceSpec) -> str:
 
 def ignores_slots(spec: objects.ServiceSpec) -> bool:
     """Returns whether `candidate_of` gives the same result for all tasks of the spec that `begins_afresh` accepts."""
-    return not (named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec))
+    return not (named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec))
 
 
 def begins_afresh(draft: Draft, task: objects.Task) -> bool:

@@ -61,7 +61,7 @@ class Ledger:
         return hosts
 
 
-class Ordinary:
+class OrdinaryTaskIndex:
     """Indexes, via `Table.derived`, the live tasks without ports or devices: only their slot and host matter."""
 
     def __init__(self) -> None:
@@ -96,13 +96,13 @@ class TenantUse:
         """Returns the use by tenant, without that of these services (id -> tenant)."""
         for service_id, tenant in self._behind.items():
             was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
-            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.beyond(was))
+            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.minus(was))
             if now != NOTHING:
                 self._services[service_id] = now
         self._behind.clear()
         used = dict(self._tenants)
         for service_id, tenant in services.items():
-            used[tenant] = used.get(tenant, NOTHING).beyond(self._services.get(service_id, NOTHING))
+            used[tenant] = used.get(tenant, NOTHING).minus(self._services.get(service_id, NOTHING))
         return used
 
 
@@ -115,20 +115,20 @@ class Census:
         self._store = whole(draft.store)
         self._table = self._store.table(Task)
         self._changed = draft.changed(Task)
-        self._told: set[str] = set()  # ids of the tasks that the scheduler has counted
+        self._counted: set[str] = set()  # ids of the tasks that the scheduler has counted
         self._asked: set[Hashable] = set()
 
     def where(self, matches: Callable[[Task], bool]) -> list[Task]:
         """Works like `Table.where`, with the draft's changes applied."""
-        return self._laid_over(self._table.where(matches), matches)
+        return self._with_draft_changes(self._table.where(matches), matches)
 
     def of_services(self, ids: Collection[str]) -> list[Task]:
         stored = (task for service_id in ids for task in self._table.by("service", service_id))
-        return self._laid_over(stored, lambda task: task.service_id in ids)
+        return self._with_draft_changes(stored, lambda task: task.service_id in ids)
 
     def slots_on_hosts(self, service_id: str) -> set[int]:
         """Returns the slots with a stored task that is not yet gone from its host."""
-        versions = self._table.derived(Ordinary).places.get(service_id, {})
+        versions = self._table.derived(OrdinaryTaskIndex).places.get(service_id, {})
         slots = {slot for places in versions.values() for slot, _ in places.values()}
         return slots.union(task.slot for task in self._table.grouped(_unusual, service_id) if not gone(task))
 
@@ -146,7 +146,7 @@ class Census:
             stored = self._table.get(identifier)
             if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
                 hosts.take(row, *(-amount for amount in _taken_by(stored)))
-        self._told.update(differing)
+        self._counted.update(differing)
         draft, tasks = self._draft, (task for task in differing.values() if task is not None)
         permissions, isolated = permissions_of(draft.store), draft.strictness.isolated
         return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
@@ -165,7 +165,7 @@ class Census:
         besides = self._table.derived(TenantUse).besides(self._table, services)
         return Quotas(tenants, self.of_services(services), besides)
 
-    def _laid_over(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
+    def _with_draft_changes(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
         if not self._changed:
             return list(stored)
         found = [task for task in stored if task.meta.id not in self._changed]
@@ -188,13 +188,13 @@ class Census:
         if spec_of(task).resources.devices and self._is_new(_has_devices):
             found += table.where(_has_devices)
         for each in found:
-            if (identifier := each.meta.id) not in self._told:
-                self._told.add(identifier)
+            if (identifier := each.meta.id) not in self._counted:
+                self._counted.add(identifier)
                 yield each, []
 
     def _ordinary(self, service_id: str) -> Iterator[Related]:
-        rows, told = self.scheduler.hosts.index, self._told
-        for places in self._table.derived(Ordinary).places.get(service_id, {}).values():
+        rows, told = self.scheduler.hosts.index, self._counted
+        for places in self._table.derived(OrdinaryTaskIndex).places.get(service_id, {}).values():
             ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
             if ids and (first := self._table.get(ids[0])) is not None:
                 yield first, [(slot, rows[node_id]) for slot, node_id in map(places.__getitem__, ids[1:])]

@@ -38,7 +38,7 @@ class _Row:
     version: int = 0
 
 
-class DeviceStock:
+class DeviceInventory:
     """Tracks the devices of all hosts, by host row."""
 
     def __init__(self, offers: Mapping[int, Offer]) -> None:
@@ -105,7 +105,7 @@ class DeviceStock:
         """Yields the matching devices on that host that are taken, as "kind=name", each with its holders."""
         here = self._rows[row]
         allotment = _Allotment(here, here.holders)
-        for device in allotment.meant(requests):
+        for device in allotment.matching(requests):
             holders = {each.task_id: each for unit in device.units for each in here.holders.get(unit, ())}
             if holders and not allotment.free(device):
                 yield f"{device.kind}={device.name}", list(holders.values())
@@ -118,7 +118,7 @@ def offer_of(node: objects.Node) -> Offer:
 
 def has_devices(node: objects.Node, tasks: Iterable[objects.Task], requests: Requests) -> bool:
     """Returns whether the host can meet the requests while these tasks hold their devices."""
-    stock = DeviceStock({0: offer_of(node)})
+    stock = DeviceInventory({0: offer_of(node)})
     for task in tasks:
         if task.devices and not gone(task):
             stock.hold(0, task, task.devices)
@@ -164,7 +164,7 @@ class _Allotment:
                 return False
         return True
 
-    def meant(self, requests: Requests) -> list[objects.HostDevice]:
+    def matching(self, requests: Requests) -> list[objects.HostDevice]:
         """Returns all devices that match one of the requests, free or not."""
         found: dict[tuple[str, str], objects.HostDevice] = {}
         for request in requests:

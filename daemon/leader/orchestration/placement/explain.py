@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from daemon.leader.orchestration.placement.candidate import candidate_of
 from daemon.leader.orchestration.placement.filters import amount_text
-from daemon.leader.orchestration.placement.queue import Attempt, Turns, ends_for
+from daemon.leader.orchestration.placement.queue import Attempt, PlacementPass, awaited_task_names
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.node.errors import Refused
 from daemon.state import lookup
 from daemon.state.budget import drain_waits
 from daemon.state.constraint_violations import misplaced
-from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.dependencies import dependency_wait, started_generations
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import Refusal
 from daemon.state.task_spec import spec_of
@@ -27,7 +27,7 @@ from raft.view import whole
 from spec.words import duration_text, names_text
 
 PENDING_EXAMINED_MAX = 50  # tasks per request; the rest are only counted
-HOSTS_TOLD_MAX = 200  # per task; those with the fewest refusals first
+HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first
 
 
 def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
@@ -38,7 +38,7 @@ def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.
     found.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
     nodes = store.table(objects.Node).by_id()
     draft = Draft(store, now_unix_ms, lambda: "unused")
-    turns = Turns(draft, nodes)
+    turns = PlacementPass(draft, nodes)
     found.sort(key=turns.precedences.priority, reverse=True)  # stable
     reply = why_pb2.WhyReply()
     entries: dict[bytes, why_pb2.WhyTask] = {}
@@ -69,7 +69,9 @@ def _scaled(store: Store, tasks: Iterable[objects.Task]) -> Iterator[why_pb2.Why
             )
 
 
-def _entry(draft: Draft, turns: Turns, task: objects.Task, nodes: Mapping[str, objects.Node]) -> why_pb2.WhyTask:
+def _entry(
+    draft: Draft, turns: PlacementPass, task: objects.Task, nodes: Mapping[str, objects.Node]
+) -> why_pb2.WhyTask:
     entry = why_pb2.WhyTask(state=task.status.state)
     if assigned(task):
         node, service = nodes.get(task.node_id), draft.get(objects.Service, task.service_id)
@@ -89,15 +91,15 @@ def _entry(draft: Draft, turns: Turns, task: objects.Task, nodes: Mapping[str, o
         rest = duration_text(task.not_before_unix_ms - draft.now_unix_ms)
         entry.reason = f"{task.status.message or 'it waits before the next attempt'} ({rest} more)"
         return entry
-    turns.take_ahead(turns.precedences.priority(task))
+    turns.reserve_ahead(turns.precedences.priority(task))
     unit = turns.unit_of(task)
     if unit is None:
         return entry
-    attempt = turns.look(unit)
-    _tell(attempt, task, entry)
+    attempt = turns.dry_run(unit)
+    _describe_attempt(attempt, task, entry)
     entry.reason += _stopped_before(draft, task)
-    begun = begun_versions(draft.tasks_of(service.meta.id))
-    reason = None if task.generation in begun else held_back(draft, service)
+    begun = started_generations(draft.tasks_of(service.meta.id))
+    reason = None if task.generation in begun else dependency_wait(draft, service)
     candidate = reason if reason is not None else candidate_of(draft, service, task, nodes)
     if not attempt.rooms and not isinstance(candidate, str):
         _examine(turns.scheduler, candidate, entry)
@@ -111,14 +113,14 @@ def _may_not_stay(task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     return ""
 
 
-def _tell(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTask) -> None:
+def _describe_attempt(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTask) -> None:
     for room in attempt.rooms:
-        entry.stops.extend(ends_for(room))
+        entry.stops.extend(awaited_task_names(room))
     victims = [room for room in attempt.rooms if room.victims]
     if victims:
         hosts = names_text(sorted({room.node.meta.name for room in victims}), "hosts")
         whom = "it" if len(attempt.rooms) == len(attempt.placed) == 1 else "its group"
-        names = names_text(sorted({name for room in victims for name in ends_for(room)}), "tasks")
+        names = names_text(sorted({name for room in victims for name in awaited_task_names(room)}), "tasks")
         entry.reason = f"the next plan stops {names} on {hosts}, of lower priority, to make room for {whom}"
     elif attempt.reasons:
         entry.reason = attempt.reasons[task.meta.id]
@@ -143,13 +145,13 @@ def _examine(scheduler: Scheduler, candidate: Candidate, entry: why_pb2.WhyTask)
     except Refused:
         return  # no host can fit, and the reason already says why
     found.sort(key=lambda each: len(each[1]))
-    for node, refusals in found[:HOSTS_TOLD_MAX]:
+    for node, refusals in found[:HOSTS_SHOWN_MAX]:
         host = entry.hosts.add(node=node.meta.name)
-        host.against.extend(_told(node.meta.name, refusals))
-    entry.hosts_left_out_count = max(len(found) - HOSTS_TOLD_MAX, 0)
+        host.against.extend(_format_refusals(node.meta.name, refusals))
+    entry.hosts_left_out_count = max(len(found) - HOSTS_SHOWN_MAX, 0)
 
 
-def _told(name: str, refusals: list[Refusal]) -> Iterator[why_pb2.WhyNot]:
+def _format_refusals(name: str, refusals: list[Refusal]) -> Iterator[why_pb2.WhyNot]:
     for refusal in refusals:
         amount = "" if refusal.amount is None else f" (it has {amount_text(refusal.kind, refusal.amount)})"
         yield why_pb2.WhyNot(reason=refusal.verb_one + amount, remedy=refusal.remedy.replace("{host}", name))

@@ -15,12 +15,12 @@ import numpy as np
 
 from daemon.leader.orchestration.placement.devices import Requests
 from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers
-from daemon.node.host.conditions import BARRING, barring
+from daemon.node.host.conditions import BLOCKING, blocking_conditions
 from daemon.state import constraints
 from daemon.state.host_listeners import listens
 from daemon.state.leases import HostPort, port_text
-from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Obstacles, Refusal, is_words, pool_refusal
-from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Asker, asks, refused_on
+from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Obstacles, Refusal, pool_refusal, state_refusal
+from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Requester, refused_on, required_access
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
@@ -59,7 +59,7 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     """Returns the refusals due to the node itself: its state, availability, conditions and missing features."""
     found = []
     if node.state == objects.NODE_STATE_DOWN:
-        found.append(is_words("down", "bring {host} back, or remove it with `fairway node rm {host}`"))
+        found.append(state_refusal("down", "bring {host} back, or remove it with `fairway node rm {host}`"))
     elif node.state == objects.NODE_STATE_SILENT:
         verbs = ("is up, but its fairwayd does not respond", "are up, but their fairwayd does not respond")
         found.append(Refusal("silent", *verbs, "wait for fairwayd on {host}, or start it"))
@@ -67,11 +67,11 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
         verbs = ("has not connected yet", "have not connected yet")
         found.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
     if node.availability == objects.AVAILABILITY_CORDONED:
-        found.append(is_words("cordoned", "`fairway node activate {host}`"))
+        found.append(state_refusal("cordoned", "`fairway node activate {host}`"))
     elif node.availability == objects.AVAILABILITY_DRAINING:
-        found.append(is_words("draining", "`fairway node activate {host}`"))
-    for kind in barring(node):
-        words, remedy = BARRING[kind]
+        found.append(state_refusal("draining", "`fairway node activate {host}`"))
+    for kind in blocking_conditions(node):
+        words, remedy = BLOCKING[kind]
         found.append(Refusal(kind, *_has(words), remedy))
     missing = node.description.missing_features
     if missing:
@@ -275,7 +275,7 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
         held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
     words = f"have {_asked(requests)} left, as tasks hold them"
     refusal = Refusal("devices held", f"does not {words}", f"do not {words}", _REMEDY, hindrance=DEVICES_HELD)
-    yield Filter(refusal, held, room=True, told=lambda row: _told(hosts, row, requests, refusal, tenant))
+    yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
 
 
 _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
@@ -298,7 +298,7 @@ def _asked(requests: Requests) -> str:
     return " and ".join(dict.fromkeys(request_words(request) for request in requests))
 
 
-def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
+def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
     """Returns the refusal extended by which tasks hold the devices on that host, as far as the tenant may know."""
     found = [
         f"{name} by {names_text([name_for(tenant, holder.task) for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
@@ -331,10 +331,10 @@ def permission_filters(
     hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission], isolated: bool
 ) -> Iterator[Filter]:
     """Yields a filter for each permission that the task needs and some host does not grant."""
-    asked = asks(spec_of(task).container)
+    asked = required_access(spec_of(task).container)
     if not asked:
         return
-    asker = replace(Asker.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
+    asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
     key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
     column, lacking = hosts.column(key, lambda node: frozenset(refused_on(node, asked, asker, permissions)))
     for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):

@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from daemon.leader.orchestration.placement.devices import DeviceStock, Offer, offer_of
+from daemon.leader.orchestration.placement.devices import DeviceInventory, Offer, offer_of
 from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.state.constraints import Constraint, values_of
-from daemon.state.leases import HostPort, clash, task_addresses
+from daemon.state.leases import HostPort, clash, task_address_count
 from proto import objects_pb2 as objects
 
 Numbers = NDArray[np.int64]
@@ -42,11 +42,11 @@ class Hosts:
         self.count = len(self.nodes)
         self.cpu_millis = self.amounts("CPU", lambda node: node.description.cpu_millis)
         self.memory_bytes = self.amounts("memory", lambda node: node.description.memory_bytes)
-        self.addresses_free = self.amounts("addresses", task_addresses).copy()
+        self.addresses_free = self.amounts("addresses", task_address_count).copy()
         self.cpu_free_millis = self.cpu_millis.copy()
         self.memory_free_bytes = self.memory_bytes.copy()
         self.task_count = self.zeros()
-        self.devices = DeviceStock(table.once("devices", self._offers))
+        self.devices = DeviceInventory(table.once("devices", self._offers))
         self._cpu_divisor = np.maximum(self.cpu_millis, 1)
         self._memory_divisor = np.maximum(self.memory_bytes, 1)
         self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}  # with how often each row has it
@@ -148,7 +148,7 @@ class Hosts:
         column, values = self.column(keys, lambda node: tuple(values_of(key, node) for key in keys))
         return column, len(values)
 
-    def rows_like(self, keys: tuple[str, ...], host: int) -> Numbers:
+    def rows_in_group(self, keys: tuple[str, ...], host: int) -> Numbers:
         """Returns all hosts in that host's group, including itself."""
         column, count = self.groups(keys)
 

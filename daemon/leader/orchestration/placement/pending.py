@@ -15,7 +15,7 @@ from raft.derived import SortedRows
 from raft.view import whole
 
 
-class Waiting(NamedTuple):
+class PendingTask(NamedTuple):
     """Holds a pending task with the fields that a pass reads for thousands of them."""
 
     age: tuple[int, str]  # sorts them, and differs between any two
@@ -26,17 +26,17 @@ class Waiting(NamedTuple):
     reason: tuple[str, Obstacles]
 
     @classmethod
-    def of(cls, task: Task) -> Waiting:
+    def of(cls, task: Task) -> PendingTask:
         version = None if task.inherits or task.HasField("move") else (task.generation, task.image_digest, task.zone)
         reason = task.status.message, tuple(task.status.hindrances)
         return cls(age_key(task), task, task.not_before_unix_ms, task.slot, version, reason)
 
 
-class Lines:
+class PendingIndex:
     """Indexes, via `Table.derived`, the pending tasks of each service, oldest first."""
 
     def __init__(self) -> None:
-        self.by_service: dict[str, SortedRows[Waiting]] = {}
+        self.by_service: dict[str, SortedRows[PendingTask]] = {}
 
     def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
         if before is not None and pending(before):
@@ -44,7 +44,7 @@ class Lines:
             if not self.by_service[before.service_id].rows:
                 del self.by_service[before.service_id]
         if after is not None and pending(after):
-            self.by_service.setdefault(after.service_id, SortedRows()).add(Waiting.of(after))
+            self.by_service.setdefault(after.service_id, SortedRows()).add(PendingTask.of(after))
 
 
 class Queue:
@@ -52,18 +52,18 @@ class Queue:
 
     def __init__(self, draft: Draft, precedences: Precedences, is_known: Callable[[str], object]) -> None:
         self._draft, self._precedences = draft, precedences
-        self._stored = whole(draft.store).table(Task).derived(Lines).by_service
+        self._stored = whole(draft.store).table(Task).derived(PendingIndex).by_service
         self._changed = draft.changed(Task)
-        self._new: dict[str, list[Waiting]] = {}
+        self._new: dict[str, list[PendingTask]] = {}
         for task in self._changed.values():
             if task is not None and pending(task):
-                self._new.setdefault(task.service_id, []).append(Waiting.of(task))
+                self._new.setdefault(task.service_id, []).append(PendingTask.of(task))
         firsts = {service_id: line.rows[0] for service_id, line in self._stored.items()}
         firsts.update((service_id, line[0]) for service_id, line in self._new.items())
         self.samples = [first.task for service_id, first in firsts.items() if is_known(service_id)]
-        self._settled: dict[str, Callable[[Waiting], bool]] = {}
+        self._settled: dict[str, Callable[[PendingTask], bool]] = {}
 
-    def pass_over(self, service_id: str, settled: Callable[[Waiting], bool]) -> None:
+    def pass_over(self, service_id: str, settled: Callable[[PendingTask], bool]) -> None:
         """Skips the service's remaining tasks for which `settled` says that an attempt would change nothing."""
         self._settled[service_id] = settled
 
@@ -79,10 +79,10 @@ class Queue:
                 tenants = [rest for _, rest in turn]
                 yield from (self._precedences.unit([each.task for each in first]) for first, _ in turn)
 
-    def _of_tenant(self, samples: list[Task]) -> Iterator[list[Waiting]]:
+    def _of_tenant(self, samples: list[Task]) -> Iterator[list[PendingTask]]:
         """Yields one tenant's units, oldest first; a group is as old as its oldest task."""
-        alone: list[Iterator[list[Waiting]]] = []
-        groups: dict[tuple[str, str], list[Waiting]] = {}
+        alone: list[Iterator[list[PendingTask]]] = []
+        groups: dict[tuple[str, str], list[PendingTask]] = {}
         for task in samples:
             if group := self._precedences.of(task).group:
                 groups.setdefault((task.app, group), []).extend(self._due(task.service_id))
@@ -90,9 +90,9 @@ class Queue:
                 alone.append([each] for each in self._due(task.service_id))
         return heapq.merge(*alone, sorted(map(sorted, filter(None, groups.values()))))
 
-    def _due(self, service_id: str) -> Iterator[Waiting]:
+    def _due(self, service_id: str) -> Iterator[PendingTask]:
         stored = self._stored[service_id].rows if service_id in self._stored else ()
-        kept: Iterator[Waiting] = (each for each in stored if each.age[1] not in self._changed)
+        kept: Iterator[PendingTask] = (each for each in stored if each.age[1] not in self._changed)
         for each in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:
             if each.not_before_unix_ms > self._draft.now_unix_ms:
                 self._draft.wake_at(each.not_before_unix_ms)

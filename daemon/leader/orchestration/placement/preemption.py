@@ -19,9 +19,9 @@ import numpy as np
 from daemon.leader.orchestration.placement.hosts import Flags, Numbers, table_of
 from daemon.leader.orchestration.placement.priority import Precedences
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.state.companions import shares
+from daemon.state.companions import is_companion
 from daemon.state.leases import HostPort, clash
-from daemon.state.services import follows_hosts
+from daemon.state.services import is_global
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
@@ -39,7 +39,7 @@ class Spare:
 
 
 @dataclass(frozen=True)
-class Room:
+class PreemptionPlan:
     """Describes the room being made for `task` on a host. `victims` must be stopped; `ending` are already ending for
     it (without victims: all that are ending there)."""
 
@@ -65,15 +65,15 @@ class Amount(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Held:
-    """Caches a placed task's properties. `dear`: it cannot run elsewhere, or others are useless without it."""
+class Occupant:
+    """Caches a placed task's properties. `costly`: it cannot run elsewhere, or others are useless without it."""
 
     task: objects.Task
     priority: int
     amount: Amount  # freed on its host once it is gone
     ends: bool  # it is ending anyway
     serving: bool
-    dear: bool
+    costly: bool
     age: tuple[int, str]
 
 
@@ -93,7 +93,7 @@ class Preemption:
         self._precedences = precedences
         self._spare_of = spare
         self._spares: dict[str, Spare] = {}
-        self._there: _There | None = None
+        self._occupants: _OccupantTable | None = None
         self._victims: list[objects.Task] = []
         self._victim_ids: set[str] = set()
 
@@ -107,10 +107,10 @@ class Preemption:
         while len(self._victims) > victim_count:
             victim = self._victims.pop()
             self._victim_ids.remove(victim.meta.id)
-            self._there_now().set_priority(victim, self._precedences.priority(victim))
+            self._occupant_table().set_priority(victim, self._precedences.priority(victim))
             self._take_spare(victim, -1)
 
-    def make_room(self, candidate: Candidate) -> Room | None:
+    def make_room(self, candidate: Candidate) -> PreemptionPlan | None:
         """Reserves a host for a task that fits nowhere now. Returns None if preemption cannot help it."""
         precedence = self._precedences.of(candidate.task)
         if precedence.never_preempts or precedence.priority <= self._precedences.lowest:
@@ -120,21 +120,21 @@ class Preemption:
         fits &= (hosts.cpu_millis >= asked.cpu_reserved_millis) & (hosts.memory_bytes >= asked.memory_reserved_bytes)
         if not fits.any():
             return None
-        there = self._there_now()
+        there = self._occupant_table()
         for level in [ENDING, *there.levels_below(precedence.priority)]:
             found = self._best(candidate.task, fits, level)
             if found is not None:
                 return self._promise(candidate.task, *found)
         return None
 
-    def _there_now(self) -> _There:
-        if self._there is None:
-            self._there = _There(self._scheduler, self._all, self._precedences)
-        return self._there
+    def _occupant_table(self) -> _OccupantTable:
+        if self._occupants is None:
+            self._occupants = _OccupantTable(self._scheduler, self._all, self._precedences)
+        return self._occupants
 
-    def _best(self, task: objects.Task, fits: Flags, level: int) -> tuple[int, list[Held]] | None:
+    def _best(self, task: objects.Task, fits: Flags, level: int) -> tuple[int, list[Occupant]] | None:
         rows = self._rows(task, fits, level)
-        best: tuple[tuple[int, ...], int, list[Held]] | None = None
+        best: tuple[tuple[int, ...], int, list[Occupant]] | None = None
         for row in rows.tolist():
             victims = self._pick(task, row, level)
             if victims is None:
@@ -148,7 +148,7 @@ class Preemption:
         """Returns the hosts where the task fits once all tasks up to that priority are gone, ignoring ports and
         devices. If there are too many, returns those with the smallest shortfall."""
         hosts, asked = self._scheduler.hosts, spec_of(task).resources
-        cpu, memory, addresses = self._there_now().freed(level)
+        cpu, memory, addresses = self._occupant_table().freed(level)
         cpu_short = asked.cpu_reserved_millis - hosts.cpu_free_millis
         memory_short = asked.memory_reserved_bytes - hosts.memory_free_bytes
         if not asked.cpu_reserved_millis:
@@ -165,7 +165,7 @@ class Preemption:
         )
         return rows[np.argsort(parts, kind="stable")[:HOSTS_EXAMINED_MAX]]
 
-    def _pick(self, task: objects.Task, row: int, level: int) -> list[Held] | None:
+    def _pick(self, task: objects.Task, row: int, level: int) -> list[Occupant] | None:
         """Returns the tasks to stop on that host so that the task fits, or None if that cannot make it fit."""
         hosts, asked = self._scheduler.hosts, spec_of(task).resources
         short = Amount(
@@ -173,8 +173,8 @@ class Preemption:
             asked.memory_reserved_bytes - hosts.memory_free_bytes.item(row) if asked.memory_reserved_bytes else 0,
             1 - hosts.addresses_free.item(row),
         )
-        ending = [each for each in self._there_now().on(row) if self._ends(each)]
-        others = self._open_to(task, row, level)
+        ending = [each for each in self._occupant_table().on(row) if self._ends(each)]
+        others = self._possible_victims(task, row, level)
         needed = self._holders(task, row, ending, others)
         if needed is None:
             return None
@@ -183,7 +183,7 @@ class Preemption:
             freed = freed.plus(each.amount)
         if not freed.covers(short):
             return None
-        with _Devices(self._scheduler, row, task, [*ending, *others]) as devices:
+        with _ReleasedDevices(self._scheduler, row, task, [*ending, *others]) as devices:
             if not devices.enough():
                 return None
             victims = []
@@ -195,16 +195,16 @@ class Preemption:
                     freed = without
         return victims
 
-    def _ends(self, held: Held) -> bool:
+    def _ends(self, held: Occupant) -> bool:
         return held.ends or held.task.meta.id in self._victim_ids
 
-    def _open_to(self, task: objects.Task, row: int, level: int) -> list[Held]:
+    def _possible_victims(self, task: objects.Task, row: int, level: int) -> list[Occupant]:
         """Returns the possible victims up to that priority, most worth keeping first. Leaves out those beyond a
         disruption budget and those that the task has a required affinity to."""
         near = {each.service for each in spec_of(task).placement.affinities if each.required and not each.anti}
         found = [
             each
-            for each in self._there_now().on(row)
+            for each in self._occupant_table().on(row)
             if each.priority <= level
             and not self._ends(each)
             and not (
@@ -224,7 +224,9 @@ class Preemption:
                     kept.add(each.task.meta.id)
         return [each for each in found if each.task.meta.id not in kept] if kept else found
 
-    def _holders(self, task: objects.Task, row: int, ending: Sequence[Held], others: Sequence[Held]) -> set[str] | None:
+    def _holders(
+        self, task: objects.Task, row: int, ending: Sequence[Occupant], others: Sequence[Occupant]
+    ) -> set[str] | None:
         """Returns the ids of those of `others` whose ports the task needs, or None if some other task holds one."""
         needed: set[str] = set()
         for port in self._scheduler.ports_of(task):
@@ -240,41 +242,41 @@ class Preemption:
     def _clashes(self, task: objects.Task, port: HostPort) -> int:
         return sum(clash(port, taken) for taken in self._scheduler.ports_of(task))
 
-    def _harm(self, victims: Sequence[Held]) -> tuple[int, ...]:
+    def _harm(self, victims: Sequence[Occupant]) -> tuple[int, ...]:
         priorities = [each.priority for each in victims]
         lost: dict[str, int] = {}
         for each in victims:
             lost[each.task.service_id] = lost.get(each.task.service_id, 0) + each.serving
-        dear = sum(each.dear for each in victims)
-        dear += sum(count > self._spare(service_id).count for service_id, count in lost.items())
+        costly = sum(each.costly for each in victims)
+        costly += sum(count > self._spare(service_id).count for service_id, count in lost.items())
         return (
             max(priorities, default=ENDING),
-            dear,
+            costly,
             len(victims),
             sum(priorities),
             sum(each.serving for each in victims),
         )
 
-    def _kept_key(self, held: Held) -> tuple[object, ...]:
+    def _kept_key(self, held: Occupant) -> tuple[object, ...]:
         """Returns a key that sorts the tasks most worth keeping first."""
         last = held.serving and self._spare(held.task.service_id).count <= 0
         cpu_millis, memory_bytes, _ = held.amount
-        return (-held.priority, not held.dear, not last, not held.serving, memory_bytes, cpu_millis, held.age)
+        return (-held.priority, not held.costly, not last, not held.serving, memory_bytes, cpu_millis, held.age)
 
-    def _promise(self, task: objects.Task, row: int, victims: list[Held]) -> Room:
+    def _promise(self, task: objects.Task, row: int, victims: list[Occupant]) -> PreemptionPlan:
         for victim in victims:
             self._victims.append(victim.task)
             self._victim_ids.add(victim.task.meta.id)
-            self._there_now().set_priority(victim.task, ENDING)
+            self._occupant_table().set_priority(victim.task, ENDING)
             self._take_spare(victim.task, 1)
-        ending = [each for each in self._there_now().on(row) if self._ends(each)]
-        with _Devices(self._scheduler, row, task, ending):
+        ending = [each for each in self._occupant_table().on(row) if self._ends(each)]
+        with _ReleasedDevices(self._scheduler, row, task, ending):
             self._scheduler.promise(row, task)
         stopped = [victim.task for victim in victims]
         before = [each.task for each in ending if all(each is not victim for victim in victims)]
         if victims:  # what else ends there may be for others
             before = [each for each in before if each.preempted.task_id == task.meta.id]
-        return Room(task, self._scheduler.hosts.nodes[row], stopped, before)
+        return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, before)
 
     def _spare(self, service_id: str) -> Spare:
         known = self._spares.get(service_id)
@@ -288,17 +290,17 @@ class Preemption:
             self._spares[task.service_id] = Spare(known.count - count, known.bound)
 
 
-class _Devices:
+class _ReleasedDevices:
     """Releases the devices of these tasks for the length of a `with` block; `enough_with` may return some earlier."""
 
-    def __init__(self, scheduler: Scheduler, row: int, task: objects.Task, tasks: Sequence[Held]) -> None:
+    def __init__(self, scheduler: Scheduler, row: int, task: objects.Task, tasks: Sequence[Occupant]) -> None:
         self._stock = scheduler.hosts.devices
         self._row = row
         self._asked = spec_of(task).resources.devices
         self._tasks = [each.task for each in tasks] if self._asked else ()
         self._held: dict[str, Sequence[objects.AllottedDevice]] = {}
 
-    def __enter__(self) -> _Devices:
+    def __enter__(self) -> _ReleasedDevices:
         for task in self._tasks:
             if devices := self._stock.held_by(task.meta.id):
                 self._held[task.meta.id] = devices
@@ -326,7 +328,7 @@ class _Devices:
         return False
 
 
-class _There:
+class _OccupantTable:
     """Stores the tasks that hold resources on hosts as arrays, with one row per task."""
 
     def __init__(self, scheduler: Scheduler, tasks: Iterable[objects.Task], precedences: Precedences) -> None:
@@ -334,7 +336,7 @@ class _There:
         self._count = hosts.count
         self._precedences = precedences
         self._tasks: dict[int, list[objects.Task]] = {}
-        self._held: dict[int, list[Held]] = {}
+        self._held: dict[int, list[Occupant]] = {}
         self._rows: dict[str, int] = {}
         columns: list[tuple[int, int, int, int]] = []
         for task in tasks:
@@ -348,10 +350,10 @@ class _There:
         table = table_of(columns, 4)
         self._host, self._cpu, self._memory, self._priority = (table[:, number].copy() for number in range(4))
 
-    def on(self, host: int) -> Sequence[Held]:
+    def on(self, host: int) -> Sequence[Occupant]:
         known = self._held.get(host)
         if known is None:
-            known = self._held[host] = [self._poll(task) for task in self._tasks.get(host, ())]
+            known = self._held[host] = [self._occupant_of(task) for task in self._tasks.get(host, ())]
         return known
 
     def set_priority(self, task: objects.Task, priority: int) -> None:
@@ -373,11 +375,13 @@ class _There:
 
         return total(self._cpu[chosen]), total(self._memory[chosen]), total(np.ones_like(rows))
 
-    def _poll(self, task: objects.Task) -> Held:
+    def _occupant_of(self, task: objects.Task) -> Occupant:
         precedence, spec = self._precedences.of(task), spec_of(task)
-        tied = named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec)
-        dear = precedence.group or tied
-        return Held(task, precedence.priority, _released(task), _ends(task), serving(task), bool(dear), age_key(task))
+        tied = named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec)
+        costly = precedence.group or tied
+        return Occupant(
+            task, precedence.priority, _released(task), _ends(task), serving(task), bool(costly), age_key(task)
+        )
 
 
 def _ends(task: objects.Task) -> bool:

@@ -15,15 +15,15 @@ from itertools import chain
 from daemon.leader.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.pending import Queue
-from daemon.leader.orchestration.placement.preemption import Preemption, Room, Spare
+from daemon.leader.orchestration.placement.preemption import Preemption, PreemptionPlan, Spare
 from daemon.leader.orchestration.placement.priority import Precedences, Unit
 from daemon.leader.orchestration.placement.scheduler import Candidate, Placement, Scheduler
 from daemon.node.errors import Refused
-from daemon.state.budget import bounded, standing_of
+from daemon.state.budget import budget_status, has_budget
 from daemon.state.companions import sharing_services
-from daemon.state.dependencies import begun_versions, held_back
-from daemon.state.draft import WHOLE_BYTES_MAX, Draft
-from daemon.state.migration import moves
+from daemon.state.dependencies import dependency_wait, started_generations
+from daemon.state.draft import ATOMIC_BYTES_MAX, Draft
+from daemon.state.migration import is_move
 from daemon.state.pending_reasons import Obstacles
 from daemon.state.services import takes_tasks
 from daemon.state.task_spec import size_with_spec, spec_of
@@ -52,10 +52,10 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     tasks."""
     if draft.full:
         return False
-    turns = Turns(draft, nodes)
+    turns = PlacementPass(draft, nodes)
     if turns.first is None:
         return False
-    starts, weight, service_ids = _Starts(draft, turns), 0, set()
+    starts, weight, service_ids = _StartLimiter(draft, turns), 0, set()
     for unit in turns.in_turn():
         if weight >= PASS_WEIGHT_MAX:
             return True
@@ -75,12 +75,12 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     return False
 
 
-def _place_unit(draft: Draft, turns: Turns, starts: _Starts, unit: Unit) -> int:
+def _place_unit(draft: Draft, turns: PlacementPass, starts: _StartLimiter, unit: Unit) -> int:
     """Returns the weight of the changes."""
     first = unit.tasks[0]
     if starts.allow(first.meta.tenant):
         found = turns.attempt(unit)
-        turns.pass_over_refused(first)
+        turns.skip_refused(first)
     else:
         draft.wake_at(draft.now_unix_ms + TURN_MS)
         found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
@@ -89,10 +89,10 @@ def _place_unit(draft: Draft, turns: Turns, starts: _Starts, unit: Unit) -> int:
     return len(unit.tasks) * (TASK_WEIGHT if found.placed else 1) if found.into(draft, turns.precedences) else 0
 
 
-class _Starts:
+class _StartLimiter:
     """Limits how many tasks are starting, by tenant. Stored tasks are counted only when the limit is near."""
 
-    def __init__(self, draft: Draft, turns: Turns) -> None:
+    def __init__(self, draft: Draft, turns: PlacementPass) -> None:
         self._draft = draft
         self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
         self._uncounted = turns.census.where(_starting)
@@ -115,7 +115,7 @@ class Attempt:
     """Holds the outcome for a unit: all placed if it has neither `rooms` nor `reasons` (by task id), else none."""
 
     placed: list[tuple[Candidate, objects.Node, objects.Lease, str]] = field(default_factory=list)
-    rooms: list[Room] = field(default_factory=list)
+    rooms: list[PreemptionPlan] = field(default_factory=list)
     reasons: dict[str, str] = field(default_factory=dict)
     hindrances: Obstacles = ()  # the reasons that planners act on
     devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
@@ -139,7 +139,7 @@ class Attempt:
         return changes
 
 
-class Turns:
+class PlacementPass:
     """Schedules the units of one pass, and tracks what they have taken so far."""
 
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
@@ -155,7 +155,7 @@ class Turns:
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         # By service version: the `mark` at which a task was refused, and why. Valid for all until the next placement.
         self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
-        self._ahead = 0  # units that `take_ahead` has counted
+        self._ahead = 0  # units that `reserve_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
 
     def in_turn(self) -> Iterator[Unit]:
@@ -223,7 +223,7 @@ class Turns:
             found.reasons[room.task.meta.id] = _waits(room)
         return found
 
-    def pass_over_refused(self, task: objects.Task) -> None:
+    def skip_refused(self, task: objects.Task) -> None:
         """If the task's version was just refused, skips its remaining tasks that already show that reason."""
         service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
         known = self._refused.get((service_id, *version))
@@ -236,7 +236,7 @@ class Turns:
             service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
         )
 
-    def take_ahead(self, priority: int) -> None:
+    def reserve_ahead(self, priority: int) -> None:
         """Reserves resources for the units of higher priority, up to UNITS_AHEAD_MAX of them."""
         while self._ahead < min(len(self.units), UNITS_AHEAD_MAX):
             unit = self.units[self._ahead]
@@ -249,7 +249,7 @@ class Turns:
         """Returns the task's unit, or None if the task is not due."""
         return next((unit for unit in self.units if any(each.meta.id == task.meta.id for each in unit.tasks)), None)
 
-    def look(self, unit: Unit) -> Attempt:
+    def dry_run(self, unit: Unit) -> Attempt:
         """Returns what `attempt` would, but reserves nothing."""
         before = self.mark()
         found = self.attempt(unit)
@@ -271,9 +271,9 @@ class Turns:
         if service is None:
             return "its service is removed"
         if service.meta.id not in self._held:
-            held = held_back(self._draft, service)
+            held = dependency_wait(self._draft, service)
             tasks = self._draft.tasks_of(service.meta.id) if held is not None else ()
-            self._held[service.meta.id] = held, begun_versions(tasks)
+            self._held[service.meta.id] = held, started_generations(tasks)
         held, begun = self._held[service.meta.id]
         held = None if task.generation in begun else held
         candidate = held if held is not None else candidate_of(self._draft, service, task, self._nodes)
@@ -288,7 +288,7 @@ class Turns:
             found.placed.append((candidate, placement.node, objects.Lease(), ""))
             return ""
         key = _shape(candidate)
-        if may_preempt and not moves(task) and key not in self._nowhere:
+        if may_preempt and not is_move(task) and key not in self._nowhere:
             room = self._preemption.make_room(candidate)
             if room is not None:
                 self._quotas.take(task)
@@ -330,9 +330,9 @@ class Turns:
         tasks = self._draft.tasks_of(service_id)
         ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
         rooms = [
-            standing_of(each, self._draft.tasks_of(each.meta.id), self._nodes).room
+            budget_status(each, self._draft.tasks_of(each.meta.id), self._nodes).room
             for each in ending
-            if bounded(each.spec)
+            if has_budget(each.spec)
         ]
         if rooms:
             return Spare(min(rooms), True)
@@ -367,8 +367,8 @@ def _too_large(unit: Unit) -> str:
     count = len(unit.tasks)
     if count > GROUP_TASKS_MAX:
         return f"{count} tasks of the group are pending, and at most {GROUP_TASKS_MAX} can be placed together"
-    if count > 1 and (size := _size_bytes(unit)) > WHOLE_BYTES_MAX:
-        limit = f"at most {WHOLE_BYTES_MAX >> 10} KiB can be placed together"
+    if count > 1 and (size := _size_bytes(unit)) > ATOMIC_BYTES_MAX:
+        limit = f"at most {ATOMIC_BYTES_MAX >> 10} KiB can be placed together"
         return f"the {count} tasks of the group have {size >> 10} KiB of settings, and {limit}"
     return ""
 
@@ -387,14 +387,14 @@ def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
     return reasons
 
 
-def ends_for(room: Room) -> list[str]:
+def awaited_task_names(room: PreemptionPlan) -> list[str]:
     """Returns the names of the tasks whose end makes that room."""
     for_it = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
     return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(for_it or room.ending)])
 
 
-def _waits(room: Room) -> str:
-    names = ends_for(room)
+def _waits(room: PreemptionPlan) -> str:
+    names = awaited_task_names(room)
     verb = "has" if len(names) == 1 else "have"
     return f"waits until {names_text(names, 'tasks')} on {room.node.meta.name} {verb} ended, which makes room for it"
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from daemon.leader.orchestration.placement.affinity import Rules
+from daemon.leader.orchestration.placement.affinity import AffinityRules
 from daemon.leader.orchestration.placement.filters import Filter
 from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Hosts, Numbers
 from daemon.state import constraints
@@ -29,8 +29,8 @@ COARSE_PARTS = LOAD_PARTS // 10
 
 # Bit widths of the fields of `_policy`. Counts are relative to the smallest and leave HEADROOM for placements until the
 # next rebuild; larger differences are clipped.
-FAILURE_BITS, LIKED_BITS, GROUP_BITS, HOST_BITS, ZONE_BITS = 2, 11, 12, 11, 13
-LIKED_ZERO = 1 << (LIKED_BITS - 1)
+FAILURE_BITS, PREFERENCE_BITS, GROUP_BITS, HOST_BITS, ZONE_BITS = 2, 11, 12, 11, 13
+PREFERENCE_ZERO = 1 << (PREFERENCE_BITS - 1)
 HEADROOM = 512
 UNFIT = 1 << 62
 UNFIT_MIN = 1 << 61  # the score of an unfit host stays above this through all incremental updates
@@ -40,7 +40,7 @@ FULLNESS_MAX, LOAD_MAX, COARSE_MAX, TASKS_MAX = (1 << 22) - 1, (1 << 22) - 1, 31
 REFRESHED_MAX = 32  # changed hosts; beyond this, a full rebuild is faster
 
 
-class Board:
+class HostRanking:
     """Ranks the hosts for one shape. `log` lists the host of each placement in this pass; `best` catches up with it."""
 
     def __init__(
@@ -48,7 +48,7 @@ class Board:
         hosts: Hosts,
         task: objects.Task,
         ports: Sequence[HostPort],
-        rules: Rules,
+        rules: AffinityRules,
         allowed: Flags,
         image_absent: Numbers | None,
         filters: Callable[[], list[Filter]],
@@ -93,8 +93,8 @@ class Board:
         fields: list[tuple[Numbers, int]] = []
         failures = hosts.zeros() if own.failures is None else own.failures // FAILURES_TOLERATED
         fields.append((np.minimum(failures, (1 << FAILURE_BITS) - 1), FAILURE_BITS))
-        liked = rules.liking()
-        fields.append((np.clip(LIKED_ZERO - liked, 0, 2 * LIKED_ZERO - 1), LIKED_BITS))
+        liked = rules.preference_scores()
+        fields.append((np.clip(PREFERENCE_ZERO - liked, 0, 2 * PREFERENCE_ZERO - 1), PREFERENCE_BITS))
         for keys, bits in self._keys:
             if keys is None:
                 counts = own.by_host if not self._pack else hosts.zeros()
@@ -110,7 +110,7 @@ class Board:
             if keys is not None or not self._pack:
                 self._steps.append((keys, 1 << offset))
             offset += bits
-        self._liked_step = 1 << offset
+        self._preference_step = 1 << offset
         self._policy[~fits] = UNFIT
         self._room = self._room_of(np.arange(hosts.count))
 
@@ -165,12 +165,12 @@ class Board:
             if keys is None:
                 self._policy[host] += step
             else:
-                self._policy[self._hosts.rows_like(keys, host)] += step
+                self._policy[self._hosts.rows_in_group(keys, host)] += step
         for rows, change in self._rules.after(host):
             if change is None:
                 self._policy[rows] = UNFIT
             else:
-                self._policy[rows] -= change * self._liked_step
+                self._policy[rows] -= change * self._preference_step
 
     def _has_room(self, host: int) -> bool:
         hosts = self._hosts

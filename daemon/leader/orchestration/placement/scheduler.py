@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from daemon.leader.orchestration.placement.affinity import Rules
+from daemon.leader.orchestration.placement.affinity import AffinityRules
 from daemon.leader.orchestration.placement.filters import (
     Filter,
     device_filters,
@@ -34,7 +34,7 @@ from daemon.leader.orchestration.placement.filters import (
 )
 from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
-from daemon.leader.orchestration.placement.ranking import Board
+from daemon.leader.orchestration.placement.ranking import HostRanking
 from daemon.leader.orchestration.placement.task_locations import TaskLocations
 from daemon.node.errors import Refused
 from daemon.node.host.conditions import DISK
@@ -78,7 +78,7 @@ class Placement:
 
 
 @dataclass(frozen=True)
-class Fixed:
+class FixedFilters:
     """Caches what is the same for all tasks of one service version within a pass."""
 
     filters: list[Filter]
@@ -104,13 +104,13 @@ class Scheduler:
         self._permissions, self._isolated = permissions, isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
-        self._fixed: dict[tuple[str, int, str, Barred, str], Fixed] = {}
+        self._fixed: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
         self._placed: list[objects.Task] = []  # these tasks
-        self._boards: dict[tuple[object, ...], Board] = {}
-        self._said: dict[tuple[object, ...], tuple[int, tuple[str, Obstacles]]] = {}
-        self._where = TaskLocations(self.hosts, self._boards.clear)
+        self._rankings: dict[tuple[object, ...], HostRanking] = {}
+        self._explanations: dict[tuple[object, ...], tuple[int, tuple[str, Obstacles]]] = {}
+        self._where = TaskLocations(self.hosts, self._rankings.clear)
         for task in tasks:
             self._count(task)
 
@@ -131,7 +131,7 @@ class Scheduler:
 
     def promise(self, host: int, task: objects.Task) -> None:
         """Counts the task as placed on that row, whether or not there is room yet."""
-        self._meet(task)
+        self._load_related(task)
         self._add(host, task)
         if asked := spec_of(task).resources.devices:
             self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, asked) or ())
@@ -155,8 +155,8 @@ class Scheduler:
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
                 self._where.of(task.service_id).remove_last(task.slot)
-        self._boards.clear()  # they assume that free room only shrinks
-        self._said.clear()
+        self._rankings.clear()  # they assume that free room only shrinks
+        self._explanations.clear()
 
     def fits_but_for_room(self, candidate: Candidate) -> Flags:
         """Returns, by host, whether the task would fit if the tasks there freed their resources."""
@@ -166,10 +166,10 @@ class Scheduler:
         """Returns, by host, whether the task fits."""
         return self._fits(candidate, with_room=True)
 
-    def liking(self, task: objects.Task) -> Numbers:
+    def preference_scores(self, task: objects.Task) -> Numbers:
         """Returns, by host, the score of the task's preferred affinities."""
-        self._meet(task)
-        return self._where.rules(task).liking()
+        self._load_related(task)
+        return self._where.rules(task).preference_scores()
 
     def tasks_of(self, service_id: str) -> ServiceTasks:
         """Returns where the tasks of a service are, including those placed in this pass."""
@@ -182,8 +182,8 @@ class Scheduler:
         self.hosts.remove(source, *amounts)
         self.hosts.add(target, *amounts)
         self._where.of(task.service_id).move(task.slot, source, target)
-        self._boards.clear()
-        self._said.clear()
+        self._rankings.clear()
+        self._explanations.clear()
 
     def _fits(self, candidate: Candidate, with_room: bool) -> Flags:
         tied = self._tied_to(candidate)
@@ -244,7 +244,7 @@ class Scheduler:
         if wanted(task):
             self._where.add(host, task)
 
-    def _meet(self, task: objects.Task) -> None:
+    def _load_related(self, task: objects.Task) -> None:
         for other, alike in self._related(task):
             self._count(other, taken=True)
             if alike:
@@ -258,9 +258,9 @@ class Scheduler:
             known = self._ports[key] = host_ports(spec_of(task))
         return known
 
-    def _fixed_of(self, candidate: Candidate) -> Fixed:
+    def _fixed_of(self, candidate: Candidate) -> FixedFilters:
         task = candidate.task
-        self._meet(task)
+        self._load_related(task)
         key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred, task.zone)
         known = self._fixed.get(key)
         if known is None:
@@ -276,27 +276,27 @@ class Scheduler:
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for one in filters:
                 allowed &= ~one.refuses
-            known = self._fixed[key] = Fixed(filters, allowed, self.hosts.without(candidate.image))
+            known = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
         return known
 
-    def _filters(self, task: objects.Task, fixed: Fixed) -> list[Filter]:
-        return [*fixed.filters, *self._moving_filters(task, self._where.rules(task))]
+    def _filters(self, task: objects.Task, fixed: FixedFilters) -> list[Filter]:
+        return [*fixed.filters, *self._dynamic_filters(task, self._where.rules(task))]
 
-    def _moving_filters(self, task: objects.Task, rules: Rules) -> list[Filter]:
+    def _dynamic_filters(self, task: objects.Task, rules: AffinityRules) -> list[Filter]:
         """Returns the filters that change as other tasks are placed."""
         resources = spec_of(task).resources
         cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
         devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 
-    def _tied_place(self, task: objects.Task, fixed: Fixed, host: int) -> int | None:
+    def _tied_place(self, task: objects.Task, fixed: FixedFilters, host: int) -> int | None:
         if not fixed.allowed[host] or any(
-            one.refuses[host] for one in self._moving_filters(task, self._where.rules(task))
+            one.refuses[host] for one in self._dynamic_filters(task, self._where.rules(task))
         ):
             return None
         return host
 
-    def _best(self, candidate: Candidate, fixed: Fixed) -> int | None:
+    def _best(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
         task = candidate.task
         resources = spec_of(task).resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
@@ -310,22 +310,22 @@ class Scheduler:
             len(self._where.guards_against(task)),
         )
         if spec_of(task).HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
-            return self._board(task, fixed).best()  # the rules ignore its own slot, so it needs its own ranking
-        board = self._boards.get(key)
+            return self._new_ranking(task, fixed).best()  # the rules ignore its own slot, so it needs its own ranking
+        board = self._rankings.get(key)
         if board is None:
-            board = self._boards[key] = self._board(task, fixed)
+            board = self._rankings[key] = self._new_ranking(task, fixed)
         return board.best()
 
-    def _board(self, task: objects.Task, fixed: Fixed) -> Board:
+    def _new_ranking(self, task: objects.Task, fixed: FixedFilters) -> HostRanking:
         rules = self._where.rules(task)
-        return Board(
+        return HostRanking(
             self.hosts,
             task,
             self.ports_of(task),
             rules,
             fixed.allowed,
             fixed.image_absent,
-            lambda: self._moving_filters(task, rules),
+            lambda: self._dynamic_filters(task, rules),
             self._log,
         )
 
@@ -354,7 +354,7 @@ class Scheduler:
             )
         return host
 
-    def _explain(self, candidate: Candidate, tied: int | None, fixed: Fixed) -> tuple[str, Obstacles]:
+    def _explain(self, candidate: Candidate, tied: int | None, fixed: FixedFilters) -> tuple[str, Obstacles]:
         task = candidate.task
         if tied is not None:
             name = self.hosts.nodes[tied].meta.name
@@ -369,10 +369,10 @@ class Scheduler:
         slot = task.slot if spec_of(task).HasField("placement") else 0  # else all its tasks are refused alike
         version = (task.service_id, task.generation, candidate.image.manifest_digest)
         key = (*version, slot, task.zone, *asked, candidate.barred)
-        placed, said = self._said.get(key, (-1, ("", ())))
+        placed, said = self._explanations.get(key, (-1, ("", ())))
         if placed != len(self._log):
             said = explain(self.hosts, self._filters(task, fixed))
-            self._said[key] = (len(self._log), said)
+            self._explanations[key] = (len(self._log), said)
         return said
 
     def _volumes_text(self, candidate: Candidate) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from daemon.leader.orchestration.placement.affinity import Guard, Rules, near
+from daemon.leader.orchestration.placement.affinity import AffinityRules, ReverseAntiAffinity, topology_keys
 from daemon.leader.orchestration.placement.hosts import Hosts, ServiceTasks
 from daemon.state.task_spec import spec_of
 from proto import objects_pb2 as objects
@@ -23,7 +23,7 @@ class TaskLocations:
         self._uncounted: dict[str, list[tuple[int, int]]] = {}  # slot and host, of services nobody asked for as yet
         self._ids: dict[Name, str] = {}
         self._asked_for: set[Name] = set()  # by the rules of others
-        self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], Guard]] = {}
+        self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], ReverseAntiAffinity]] = {}
         self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
 
     def add(self, host: int, task: objects.Task) -> None:
@@ -44,9 +44,9 @@ class TaskLocations:
             self._ids[name] = service_id
         for affinity in guarding(task):
             guards = self._guards.setdefault(name_in_app(task, affinity.service), {})
-            key = (service_id, near(affinity))
+            key = (service_id, topology_keys(affinity))
             if key not in guards:
-                guards[key] = Guard(task.service, key[1], self.of(service_id))
+                guards[key] = ReverseAntiAffinity(task.service, key[1], self.of(service_id))
 
     def add_alike(self, service_id: str, places: list[tuple[int, int]]) -> None:
         """Counts more wanted tasks, given as (slot, row), of a version that `add` has seen."""
@@ -62,10 +62,10 @@ class TaskLocations:
             known.add_all(self._uncounted.pop(service_id, ()))
         return known
 
-    def guards_against(self, task: objects.Task) -> list[Guard]:
+    def guards_against(self, task: objects.Task) -> list[ReverseAntiAffinity]:
         return list(self._guards.get(name_in_app(task, task.service), {}).values()) if self._guards else []
 
-    def rules(self, task: objects.Task) -> Rules:
+    def rules(self, task: objects.Task) -> AffinityRules:
         def find(service: str) -> ServiceTasks:
             name = name_in_app(task, service)
             self._asked_for.add(name)
@@ -73,7 +73,7 @@ class TaskLocations:
 
         own = self.of(task.service_id)
         others = [guard for guard in self.guards_against(task) if guard.tasks is not own]
-        return Rules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
+        return AffinityRules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
 
 
 def guarding(task: objects.Task) -> Iterator[objects.Affinity]:

@@ -91,7 +91,7 @@ def _is_copied(volume: Volume) -> bool:
 
 def _is_suspect(volume: Volume) -> bool:
     troubled = volume.problems or volume.problem or volume.grow_problem or volume.full or claims.is_lost(volume)
-    return bool(troubled or volume.copies or volume.storage.copies or backups.is_troubled(volume.backup_status))
+    return bool(troubled or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
 
 
 def _has_full_pool(node: Node) -> bool:
@@ -142,7 +142,7 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    whole, wanted = claims.whole_copies(volume), volume.storage.copies
+    whole, wanted = claims.complete_copies(volume), volume.storage.copies
     if not wanted or not volume.created:
         return
     if len(whole) < wanted:
@@ -163,7 +163,7 @@ def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _takeover(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    if not volume.storage.copies or not claims.whole_copies(volume):
+    if not volume.storage.copies or not claims.complete_copies(volume):
         return
     if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
         yield from (each for each in volume.problems if each.kind == "no-takeover")
@@ -179,7 +179,7 @@ def _why_no_takeover(volume: Volume, around: VolumeContext) -> str:
     group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
         return why
-    hosts = [each.node_id for each in claims.whole_copies(volume)]
+    hosts = [each.node_id for each in claims.complete_copies(volume)]
     refusals = around.placement.refusals(group, failover=True, among=hosts)
     if "" in refusals.values():
         return ""

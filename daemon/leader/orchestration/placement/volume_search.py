@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from daemon.state import claims
 from daemon.state.backups import is_guarded
 from daemon.state.draft import Draft
-from daemon.state.task_steps import stop_and_follow
+from daemon.state.task_steps import stop_and_replace
 from daemon.state.tasks import alive
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
@@ -55,7 +55,7 @@ def _may_have_taken_over(volume: Volume) -> set[str]:
 def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> None:
     home = nodes.get(volume.node_id)
     had_data = home is not None and claims.has_held_data(volume)
-    if everywhere and (not had_data or (volume.storage.copies and claims.whole_copies(volume))):
+    if everywhere and (not had_data or (volume.storage.copies and claims.complete_copies(volume))):
         _end(volume)  # it is created, or a copy takes over
         if home is not None and volume.HasField("claim"):
             claims.grant(volume, home, volume.pool)
@@ -99,7 +99,7 @@ def stop_users(draft: Draft, volume: Volume, why: str) -> None:
     """Replaces the tasks that use the volume on its current host."""
     for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
         if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
-            stop_and_follow(draft, task, why)
+            stop_and_replace(draft, task, why)
 
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:

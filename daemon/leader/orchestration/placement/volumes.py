@@ -11,12 +11,12 @@ from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.placement.volume_search import follow_search, stop_users
 from daemon.state import claims
 from daemon.state.budget import may_disrupt
-from daemon.state.cordons import comes_back
+from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_spec import spec_of
-from daemon.state.task_steps import stop_and_follow
+from daemon.state.task_steps import stop_and_replace
 from daemon.state.tasks import alive, resumable
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import Group
@@ -42,7 +42,7 @@ class VolumePlacement:
     def plan(self, ids: Iterable[str]) -> set[str]:
         """Plans these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
         draft, seen = self._draft, set[str]()
-        for stored in self._restless(ids):
+        for stored in self._needing_work(ids):
             if draft.full:
                 break
             draft.isolate(stored.meta.id, self._plan_volume, stored.meta.id, seen)
@@ -59,14 +59,14 @@ class VolumePlacement:
         if (volume := draft.get(Volume, volume_id)) is not None and self._waits(volume):
             self._waiting.add(volume_id)
 
-    def _restless(self, ids: Iterable[str]) -> list[Volume]:
+    def _needing_work(self, ids: Iterable[str]) -> list[Volume]:
         """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py."""
         table = self._draft.store.table(Volume)
         stored = (volume for each in ids if (volume := table.get(each)) is not None)
-        found = (each for each in stored if not all(map(self._is_well, table.kind.indexes["rests_on"](each))))
+        found = (each for each in stored if not all(map(self._is_host_usable, table.kind.indexes["rests_on"](each))))
         return sorted(found, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
 
-    def _is_well(self, node_id: object) -> bool:
+    def _is_host_usable(self, node_id: object) -> bool:
         node = self._nodes.get(str(node_id))
         if node is None:
             return False
@@ -79,7 +79,7 @@ class VolumePlacement:
         if volume.problem or claims.is_lost(volume) or claim.revoked or claim.state == Claim.STATE_EXPIRED:
             return True
         hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
-        return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
+        return not all(map(self._is_host_usable, hosts)) or any(each.problem for each in volume.copies)
 
     def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
         """Returns, for each other host (or those in `among`), why it cannot take the group; empty if it can. Each
@@ -168,7 +168,7 @@ class VolumePlacement:
         elif group.home is None or any(each.claim.state == Claim.STATE_EXPIRED for each in volumes):
             self._recover(group)
         elif down or any(each.problem for each in volumes):
-            self._go_back(group)
+            self._undo_move(group)
         elif drains and not group.why_pinned(by_itself=True) and not why_busy(self._draft, group):
             retry_unix_ms = max(each.failure.unix_ms for each in volumes) + MOVE_RETRY_MS
             if self._draft.now_unix_ms < retry_unix_ms:
@@ -213,7 +213,7 @@ class VolumePlacement:
                 for each in volumes:
                     draft.edit(each).claim.state = Claim.STATE_RELEASING
                 for task in running:
-                    stop_and_follow(draft, task, f"its volumes move to {target.meta.name}")
+                    stop_and_replace(draft, task, f"its volumes move to {target.meta.name}")
 
     def _recover(self, group: Group) -> None:
         """Fails over or grants the claims again after a lease has expired or the host was removed."""
@@ -222,7 +222,7 @@ class VolumePlacement:
         ended = not any(map(claims.is_leased, volumes))
         revoked = any(each.claim.revoked for each in volumes)
         if home is None:
-            lost = [each for each in volumes if not _can_go_on(each)]
+            lost = [each for each in volumes if not _survives_host_loss(each)]
             if not lost and group.why_pinned(by_itself=False):
                 lost = [each for each in volumes if each.copies]
             for each in map(draft.edit, lost if ended else ()):
@@ -238,11 +238,11 @@ class VolumePlacement:
                 if each.claim.state == Claim.STATE_EXPIRED:
                     claims.grant(draft.edit(each), home, each.pool)
 
-    def _go_back(self, group: Group) -> None:
+    def _undo_move(self, group: Group) -> None:
         """Undoes a move whose target failed before any task used the volumes there."""
         volumes = group.volumes
         if all(each.claim.state == Claim.STATE_GRANTED and not each.claim.lease_ms for each in volumes):
-            target = self._target(group, failover=True) if all(map(_can_go_on, volumes)) else None
+            target = self._target(group, failover=True) if all(map(_survives_host_loss, volumes)) else None
             if target is not None:
                 why = next((each.problem for each in volumes if each.problem), "the target is down")
                 group.fail_over(target)
@@ -282,7 +282,7 @@ class VolumePlacement:
             return False
         if any(pool.problem for pool in node.description.storage.pools if pool.name == copy.pool):
             return False
-        return node.availability != objects.AVAILABILITY_DRAINING or comes_back(node)
+        return node.availability != objects.AVAILABILITY_DRAINING or is_temporarily_cordoned(node)
 
     def _host_for_copy(self, volume: Volume) -> Node | None:
         """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
@@ -331,11 +331,11 @@ def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:
     return not is_incremental(volume.storage) or copy.taken_unix_ms not in (0, volume.move.copied_unix_ms)
 
 
-def _can_go_on(volume: Volume) -> bool:
+def _survives_host_loss(volume: Volume) -> bool:
     """Returns whether the volume can be used without its current host."""
     if fails_over(volume.storage):
         return claims.outlives_host(volume)
-    return any(each.current for each in claims.whole_copies(volume))
+    return any(each.current for each in claims.complete_copies(volume))
 
 
 def _lacks_data(group: Group, node: Node) -> str:
@@ -343,7 +343,7 @@ def _lacks_data(group: Group, node: Node) -> str:
         return "has no complete copy"
     for each in group.volumes:
         if (copy := claims.copy_on(each, node.meta.id)) is not None:
-            newest = max(other.taken_unix_ms for other in claims.whole_copies(each))
+            newest = max(other.taken_unix_ms for other in claims.complete_copies(each))
             if newest - copy.taken_unix_ms > (each.storage.interval_ms or INTERVAL_MS_DEFAULT):
                 return "has a much older copy than another host"
     return ""

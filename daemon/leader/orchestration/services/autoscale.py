@@ -25,8 +25,8 @@ TOLERANCE = 0.1
 GROWTH_FACTOR = 2
 GROWTH_TASKS = 4
 STABILISATION_MS_DEFAULT = 300_000
-NOTE_MS_MIN = 10_000  # between two status writes that leave the replica count unchanged
-NOTE_AGAIN_MS = 60_000  # the same, if only the loads differ
+STATUS_INTERVAL_MS_MIN = 10_000  # between two status writes that leave the replica count unchanged
+STATUS_REFRESH_MS = 60_000  # the same, if only the loads differ
 _ROUNDING = 1e-9
 Autoscaling = objects.Autoscaling
 
@@ -52,7 +52,7 @@ class History:
 
 
 @dataclass(frozen=True)
-class Asked:
+class Recommendation:
     """Recommends a number of tasks; `tasks` is None if no load is known."""
 
     tasks: int | None
@@ -80,23 +80,23 @@ def needed(values: Sequence[float | None], target: float) -> int | None:
     return present
 
 
-def ask(loads: Sequence[Load], present: int) -> Asked:
+def ask(loads: Sequence[Load], present: int) -> Recommendation:
     """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
     found = [(needed(load.values, load.measure.target), load) for load in loads]
     known = [(tasks, load) for tasks, load in found if tasks is not None]
     if not known:
         problem = next((load.problem for load in loads if load.problem), "")
-        return Asked(None, "no load of its tasks is known" + (f": {problem}" if problem else ""))
+        return Recommendation(None, "no load of its tasks is known" + (f": {problem}" if problem else ""))
     tasks, load = max(known, key=lambda each: each[0])
     if len(known) < len(found):
         unknown = next(load for tasks, load in found if tasks is None)
         if tasks < present:
             why = f": {unknown.problem}" if unknown.problem else ""
-            return Asked(present, f"no value of {unknown.measure.what} is known{why}, so no tasks are removed")
-    return Asked(tasks, _because(load))
+            return Recommendation(present, f"no value of {unknown.measure.what} is known{why}, so no tasks are removed")
+    return Recommendation(tasks, _because(load))
 
 
-def decide(service: objects.Service, asked: Asked, history: History, now_ms: int) -> Decision:
+def decide(service: objects.Service, asked: Recommendation, history: History, now_ms: int) -> Decision:
     """Returns how many replicas the service should have now. `asked` is the newest entry of `history`."""
     scale, present = service.spec.autoscale, service.spec.replicas
     low, high = max(scale.replicas_min, 1), max(scale.replicas_max, 1)
@@ -138,22 +138,24 @@ def rolling(service: objects.Service) -> bool:
     return service.rollout.generation == service.generation and service.rollout.state not in over
 
 
-def changed(service: objects.Service, decision: Decision, loads: Sequence[Load], now_ms: int) -> objects.Service | None:
+def apply_decision(
+    service: objects.Service, decision: Decision, loads: Sequence[Load], now_ms: int
+) -> objects.Service | None:
     """Returns a copy of the service with the decision applied, or None if nothing needs to be stored now."""
     known = service.autoscaling
     if decision.replicas == service.spec.replicas:
         age_ms = now_ms - known.looked_unix_ms
         other = decision.state != known.state
-        if age_ms < (NOTE_MS_MIN if other else NOTE_AGAIN_MS):
+        if age_ms < (STATUS_INTERVAL_MS_MIN if other else STATUS_REFRESH_MS):
             return None
-        if not other and _as_shown(known.loads) == _as_shown(measured(loads)):
+        if not other and _as_shown(known.loads) == _as_shown(format_loads(loads)):
             return None
     after = objects.Service()
     after.CopyFrom(service)
     note = after.autoscaling
     note.state, note.message, note.looked_unix_ms = decision.state, decision.message, now_ms
     del note.loads[:]
-    note.loads.extend(measured(loads))
+    note.loads.extend(format_loads(loads))
     if decision.replicas != service.spec.replicas:
         note.replicas_before, note.replicas_after = service.spec.replicas, decision.replicas
         note.changed_unix_ms, note.changed_message = now_ms, decision.message
@@ -161,7 +163,7 @@ def changed(service: objects.Service, decision: Decision, loads: Sequence[Load],
     return after
 
 
-def measured(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
+def format_loads(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
     """Returns the loads formatted for display."""
     return [
         objects.LoadMeasured(

@@ -46,7 +46,7 @@ class Load:
         return sum(known) / len(known) if known else None
 
 
-class Smoothed:
+class LoadSmoother:
     """Smooths the reported loads of tasks, and forgets tasks that are no longer reported."""
 
     def __init__(self) -> None:
@@ -103,7 +103,7 @@ def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Map
     Starting tasks count as unknown, since their use is not representative. Tasks that are no longer ready do count,
     since overload may be the cause. A task and its replacement in the same slot count as one.
     """
-    counted = [task for task in tasks if alive(task) and gets_traffic(service, task) and _tells(task)]
+    counted = [task for task in tasks if alive(task) and gets_traffic(service, task) and _has_meaningful_load(task)]
     found = []
     for measure in measures_of(service.spec):
         slots: dict[int, float | None] = {}
@@ -120,7 +120,7 @@ def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Map
     return found
 
 
-def _tells(task: objects.Task) -> bool:
+def _has_meaningful_load(task: objects.Task) -> bool:
     lost = task.status.state == objects.TASK_STATE_RUNNING and task.status.health == objects.HEALTH_NOT_READY
     return serving(task) or lost
 

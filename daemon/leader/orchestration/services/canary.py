@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from daemon.state.services import key_of
+from daemon.state.services import metric_key
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
@@ -20,12 +20,12 @@ from spec.rollout import MILLION
 
 
 def value_in(load: TaskLoad, metric: objects.ScrapedMetric) -> float | None:
-    found = _scraped(load.scraped, key_of(metric))
+    found = _scraped(load.scraped, metric_key(metric))
     return found.value if found is not None and found.known and math.isfinite(found.value) else None
 
 
 def problem_in(load: TaskLoad, metric: objects.ScrapedMetric) -> str:
-    found = _scraped(load.scraped, key_of(metric))
+    found = _scraped(load.scraped, metric_key(metric))
     return found.problem if found is not None else ""
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Generic, NamedTuple, TypeVar
 
 from daemon.leader.orchestration.services.job_runs import completed, going
-from daemon.state.companions import shares
+from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misplaced
 from daemon.state.draft import Draft, slot_of
 from daemon.state.task_spec import spec_of
@@ -46,54 +46,62 @@ class Completed(NamedTuple):
 
 
 @dataclass
-class Sorted(Generic[R]):
+class SlotPartition(Generic[R]):
     """Splits the slots of one service that have tasks into clean ones and the others."""
 
-    calm: dict[int, R] = field(default_factory=dict)
+    clean: dict[int, R] = field(default_factory=dict)
     others: set[int] = field(default_factory=set)
 
     def mark_dirty(self, slots: Iterable[int]) -> None:
         for slot in slots:
-            self.calm.pop(slot, None)
+            self.clean.pop(slot, None)
             self.others.add(slot)
 
 
-class _ByTasks(Generic[R]):
+class _CleanSlotIndex(Generic[R]):
     """Caches, via `Table.derived`, the slots that are clean judging by their tasks alone, for the services queried."""
 
     def __init__(self, judge: Callable[[list[objects.Task]], R | None]) -> None:
-        self._judge = judge
-        self._services: dict[str, Sorted[R]] = {}
+        self._classify = judge
+        self._services: dict[str, SlotPartition[R]] = {}
 
     def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
         for task in (before, after) if self._services else ():
             if task is not None and (known := self._services.get(task.service_id)) is not None:
                 known.mark_dirty([task.slot])
-                if not known.calm:
+                if not known.clean:
                     del self._services[task.service_id]
 
-    def of(self, table: Table[objects.Task], service_id: str) -> Sorted[R]:
-        known = self._services.get(service_id) or Sorted(others={task.slot for task in table.by("service", service_id)})
+    def of(self, table: Table[objects.Task], service_id: str) -> SlotPartition[R]:
+        known = self._services.get(service_id) or SlotPartition(
+            others={task.slot for task in table.by("service", service_id)}
+        )
         for slot in list(known.others):
             tasks = table.grouped(slot_of, (service_id, slot))
-            if tasks and (calm := self._judge(tasks)) is not None:
-                known.calm[slot] = calm
-            if not tasks or slot in known.calm:
+            if tasks and (clean := self._classify(tasks)) is not None:
+                known.clean[slot] = clean
+            if not tasks or slot in known.clean:
                 known.others.remove(slot)
-        if known.calm:
+        if known.clean:
             self._services[service_id] = known
-        return Sorted(dict(known.calm), set(known.others))
+        return SlotPartition(dict(known.clean), set(known.others))
 
 
-def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> Sorted[Serving] | None:
+def partition_replicas(
+    draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]
+) -> SlotPartition[Serving] | None:
     """Returns the service's slots split into clean and others, or None if all must be planned."""
-    if shares(service.spec) or service.spec.zones.slots or (found := _sorted(draft, service, _serving)) is None:
+    if (
+        is_companion(service.spec)
+        or service.spec.zones.slots
+        or (found := _partition(draft, service, _serving)) is None
+    ):
         return None
     hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
     to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
     in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
     dirty, doubtful = [], []
-    for slot, each in found.calm.items():
+    for slot, each in found.clean.items():
         if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
             dirty.append(slot)
         elif each.constrained or each.node_id in in_pools:
@@ -102,13 +110,13 @@ def sort_replicas(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     return found
 
 
-def sort_job(draft: Draft, service: objects.Service) -> Sorted[Completed] | None:
+def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Completed] | None:
     """Does the same for a job, but only while the latest run alone is active and has the current version."""
     if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
         return None
-    if (found := _sorted(draft, service, _completed)) is not None:
+    if (found := _partition(draft, service, _completed)) is not None:
         latest, kept = service.run_count, {run.number for run in service.runs}
-        found.mark_dirty([slot for slot, each in found.calm.items() if each.run != latest or not each.runs <= kept])
+        found.mark_dirty([slot for slot, each in found.clean.items() if each.run != latest or not each.runs <= kept])
     return found
 
 
@@ -117,13 +125,13 @@ def changed_slots(draft: Draft, service_id: str) -> set[int]:
     return {task.slot for task in tasks if task is not None and task.service_id == service_id}
 
 
-def _sorted(
+def _partition(
     draft: Draft, service: objects.Service, judge: Callable[[list[objects.Task]], R | None]
-) -> Sorted[R] | None:
+) -> SlotPartition[R] | None:
     table = draft.store.table(objects.Task)
     if len(table.ids_by("service", service.meta.id)) < TASKS_MIN:
         return None
-    found: Sorted[R] = table.derived(_ByTasks, judge).of(table, service.meta.id)
+    found: SlotPartition[R] = table.derived(_CleanSlotIndex, judge).of(table, service.meta.id)
     found.mark_dirty(changed_slots(draft, service.meta.id))
     return found
 

@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.state.budget import draft_refusal
-from daemon.state.companions import left, newest_running, owner_service, sharers_of
+from daemon.state.companions import leave_reason, newest_running, owner_service, sharers_of
 from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import create_task, stop_task
 from daemon.state.tasks import age_key, alive, assigned, ended, serving, settled, succeeded, wanted
 from proto import objects_pb2 as objects
 
-GO_OVER_MS_MAX = 30_000  # for a replacement to be ready beside the newer task
-TOLD_MS_MAX = 1_000  # from the report of a sharer's end to that of its owner's
+FOLLOW_OWNER_MS_MAX = 30_000  # for a replacement to be ready beside the newer task
+OWNER_REPORT_MS_MAX = 1_000  # from the report of a sharer's end to that of its owner's
 KILLED = 137  # as the kernel ends all of a process id namespace with its first process (pid_namespaces(7))
 
 
@@ -28,19 +28,19 @@ def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] |
     for task in sorted(joined, key=age_key):
         if draft.full:
             return
-        if not wanted(task) or _over(task):
+        if not wanted(task) or _needs_no_successor(task):
             continue
         here = list(filter(wanted, draft.tasks_of(service.meta.id, (task.slot,))))
         like = None if task.generation == service.generation else task
-        if why := left(draft, task):
+        if why := leave_reason(draft, task):
             stop_task(draft, task, why)
             if not any(each.meta.id != task.meta.id and not ended(each) for each in here):
                 create_task(draft, service, task.slot, like=like, attempt=task.attempt)
-        elif len(here) == 1 and goes_over(draft, task):
+        elif len(here) == 1 and owner_was_replaced(draft, task):
             create_task(draft, service, task.slot, like=like)
 
 
-def goes_over(draft: Draft, task: objects.Task) -> bool:
+def owner_was_replaced(draft: Draft, task: objects.Task) -> bool:
     """Returns whether a newer task has replaced this task's owner, so that it must follow. Never true in a
     blue/green change, where both sides stay as they are."""
     owner = owner_service(draft, task) if task.shares_with and alive(task) else None
@@ -60,14 +60,14 @@ def kept_for_sharers(
 
 def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     for service, sharer in sharers_of(draft, task):
-        if not serving(sharer) or not goes_over(draft, sharer):
+        if not serving(sharer) or not owner_was_replaced(draft, sharer):
             continue
         tasks = draft.tasks_of(service.meta.id, (sharer.slot,))
         others = [each for each in tasks if wanted(each) and each.meta.id != sharer.meta.id]
         if not others:
             return True  # its replacement is about to be created
         last = max(others, key=age_key)
-        until_unix_ms = last.meta.created_unix_ms + GO_OVER_MS_MAX
+        until_unix_ms = last.meta.created_unix_ms + FOLLOW_OWNER_MS_MAX
         if not ended(last) and not last.attempt and until_unix_ms > draft.now_unix_ms:
             draft.wake_at(until_unix_ms)
             return True
@@ -81,16 +81,16 @@ def may_have_ended_with_owner(draft: Draft, task: objects.Task) -> bool:
     and is reported, before the owner."""
     if not task.shares_with or task.status.state != objects.TASK_STATE_FAILED or task.status.out_of_memory:
         return False
-    if task.status.exit_code not in (0, KILLED) or left(draft, task):
+    if task.status.exit_code not in (0, KILLED) or leave_reason(draft, task):
         return False
-    until_unix_ms = task.meta.updated_unix_ms + TOLD_MS_MAX
+    until_unix_ms = task.meta.updated_unix_ms + OWNER_REPORT_MS_MAX
     if until_unix_ms <= draft.now_unix_ms:
         return False
     draft.wake_at(until_unix_ms)
     return True
 
 
-def _over(task: objects.Task) -> bool:
+def _needs_no_successor(task: objects.Task) -> bool:
     """Returns whether the task needs no replacement: it has no host yet, succeeded, or ended and is never restarted."""
     if not assigned(task) or succeeded(task):
         return True

@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.state.budget import may_disrupt
-from daemon.state.cordons import comes_back, cordons_of
+from daemon.state.cordons import cordons_of, is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
 from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Obstacles, hindered_by
-from daemon.state.services import follows_hosts
+from daemon.state.services import is_global
 from daemon.state.task_spec import spec_of
-from daemon.state.task_steps import stop_and_follow, stop_task
+from daemon.state.task_steps import stop_and_replace, stop_task
 from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
 from daemon.state.tenants import isolated_tenant
 from daemon.state.volumes import uses
@@ -61,7 +61,7 @@ def _stop_tied_task(
     if service is None or service.removing or draft.full or not may_disrupt(draft, task, nodes):
         return
     if not any(uses(task, volume) for volume in moving):  # else it stops when most of their data have moved
-        stop_and_follow(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
+        stop_and_replace(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
 
 
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
@@ -85,10 +85,10 @@ def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_
     why = f"drain of {node.meta.name}, which has waited {duration_text(wait_ms)} for it"
     if draft.now_unix_ms < began_unix_ms + wait_ms:
         draft.wake_at(began_unix_ms + wait_ms)
-    elif follows_hosts(spec_of(task)):
+    elif is_global(spec_of(task)):
         stop_task(draft, task, why)
     else:
-        stop_and_follow(draft, task, why, _inherits(task, node))
+        stop_and_replace(draft, task, why, _inherits(task, node))
 
 
 def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
@@ -101,12 +101,12 @@ def _drains(node: objects.Node) -> bool:
 
 
 def _inherits(task: objects.Task, node: objects.Node) -> str:
-    return (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
+    return (task.inherits or task.meta.id) if is_temporarily_cordoned(node) and has_local_data(task) else ""
 
 
 def waits_for_data(task: objects.Task, node: objects.Node) -> bool:
     """Returns whether the task's data requires its successor to run on the same host."""
-    return bool(named_volumes(spec_of(task))) or (comes_back(node) and has_local_data(task))
+    return bool(named_volumes(spec_of(task))) or (is_temporarily_cordoned(node) and has_local_data(task))
 
 
 def lasting_obstacles(task: objects.Task) -> Obstacles:

@@ -42,7 +42,7 @@ def reopen_run(service: objects.Service, number: int) -> None:
             run.finished_unix_ms, run.outcome, run.message = 0, objects.JobRun.OUTCOME_NONE, ""
 
 
-def forget_runs(service: objects.Service) -> None:
+def prune_runs(service: objects.Service) -> None:
     """Drops the oldest ended runs beyond the number that the job keeps."""
     ended = [run for run in service.runs if run.finished_unix_ms]
     for run in ended[: max(0, len(ended) - (service.spec.job.keep or KEEP_DEFAULT))]:

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.leader.orchestration.services import job_runs
-from daemon.leader.orchestration.services.clean_slots import sort_job
+from daemon.leader.orchestration.services.clean_slots import partition_job
 from daemon.state import tasks as restart_plan
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
-from daemon.state.services import follows_hosts, has_own_volumes, slots_of
-from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, lose_tasks_of_lost_hosts, stop_task
+from daemon.state.services import has_own_volumes, is_global, slots_of
+from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
 from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
 from spec.words import duration_text
@@ -34,7 +34,7 @@ class Run:
 
     of: objects.JobRun
     tasks: list[objects.Task] = field(default_factory=list)
-    calm: Collection[int] = ()  # slots that are done, and whose tasks are left out
+    clean: Collection[int] = ()  # slots that are done, and whose tasks are left out
 
     @cached_property
     def _by_slot(self) -> dict[int, list[objects.Task]]:
@@ -60,9 +60,9 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
             draft.wake_at(service.next_run_unix_ms)
     elif job_runs.due(service):
         job_runs.begin_run(service, draft.now_unix_ms)
-    slots = sort_job(draft, service)
+    slots = partition_job(draft, service)
     planned = slots.others if slots is not None else None
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
     by_run: dict[int, list[objects.Task]] = {}
     for task in sorted(draft.tasks_of(service.meta.id, planned), key=age_key):
         by_run.setdefault(task.run, []).append(task)
@@ -71,13 +71,13 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     latest = service.run_count
     several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
     for going in job_runs.going(service):
-        run = Run(going, by_run.get(going.number, []), slots.calm if slots is not None else ())
+        run = Run(going, by_run.get(going.number, []), slots.clean if slots is not None else ())
         if going.number != latest and not several:
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
         else:
             _plan_run(draft, service, run, nodes)
     runs_before = len(service.runs)
-    job_runs.forget_runs(service)
+    job_runs.prune_runs(service)
     _forget_tasks(draft, service, planned if len(service.runs) == runs_before else None)
     _remove_when_over(draft, service)
 
@@ -100,10 +100,10 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         draft.wake_at(ends)
-    done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.calm)
+    done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.clean)
     slots = _slots(service, run, nodes, done)
     run.of.wanted, run.of.succeeded = len(slots), len(done)
-    if len(done) == len(slots) and (slots or not follows_hosts(service.spec)):
+    if len(done) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
     for task in run.tasks:
@@ -115,12 +115,12 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         newest = run.newest(slot) if run.of_slot(slot) else None
         if newest is None or not ended(newest):
             continue
-        retry = restart_plan.after_failure(newest, draft.now_unix_ms)
+        retry = restart_plan.next_job_retry(newest, draft.now_unix_ms)
         if retry is None and _is_about_to_report(newest, nodes):
             todo.remove(slot)
             continue
         if retry is None:
-            why = f"{newest.meta.name}: {restart_plan.ending(newest)}"
+            why = f"{newest.meta.name}: {restart_plan.end_reason(newest)}"
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         retries[slot] = retry
@@ -161,7 +161,7 @@ def _plan_slot(
     restart = retry or restart_plan.Restart(0, tasks[-1].attempt if tasks else 0, "")
     if newest is not None:
         stop_task(draft, newest, "")
-    like = _pattern(service, run, slot)
+    like = _template_task(service, run, slot)
     create_task(
         draft,
         service,
@@ -179,13 +179,13 @@ def _slots(
     service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], done: Collection[int]
 ) -> Collection[int]:
     """Returns the run's slots. For a global job, these are the hosts that may have a task now or have completed one."""
-    if follows_hosts(service.spec):
+    if is_global(service.spec):
         return {*slots_of(service, nodes, run.tasks), *done}
     newer = run.of.wanted and run.of.generation != service.generation
     return range(1, (run.of.wanted if newer else service.spec.replicas) + 1)
 
 
-def _pattern(service: objects.Service, run: Run, slot: int) -> objects.Task | None:
+def _template_task(service: objects.Service, run: Run, slot: int) -> objects.Task | None:
     """Returns a task to copy if the run is of an older version than the service, since a run has only one version."""
     if run.of.generation == service.generation:
         return None

@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from daemon.leader.orchestration.services.job_runs import reopen_run
-from daemon.state.cordons import comes_back
+from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts, gets_traffic, is_job, volume_of
+from daemon.state.services import gets_traffic, is_global, is_job, volume_of
 from daemon.state.task_spec import spec_of
-from daemon.state.task_steps import KEPT_WORDS, stop_task
+from daemon.state.task_steps import KEPT_SUFFIX, stop_task
 from daemon.state.tasks import (
     ENDED_STATES,
     age_key,
@@ -54,7 +54,7 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
         return
     if task.absence.kept and _is_given_up(node):
         task = draft.edit(task)
-        task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_WORDS)
+        task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_SUFFIX)
     of_slot = draft.tasks_of(task.service_id, (task.slot,))
     in_slot = [each for each in of_slot if each.run == task.run and each.meta.id != task.meta.id]
     back = node.state != objects.NODE_STATE_DOWN
@@ -82,7 +82,7 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
 
 def _is_given_up(node: objects.Node) -> bool:
     """Returns whether an operator drains the host for good; a drain for maintenance or shutdown expects it back."""
-    return node.availability == objects.AVAILABILITY_DRAINING and not comes_back(node)
+    return node.availability == objects.AVAILABILITY_DRAINING and not is_temporarily_cordoned(node)
 
 
 def _holds_volumes(draft: Draft, task: objects.Task) -> bool:
@@ -97,7 +97,7 @@ def _holds_volumes(draft: Draft, task: objects.Task) -> bool:
 
 
 def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
-    return follows_hosts(service.spec) or task.slot <= service.spec.replicas
+    return is_global(service.spec) or task.slot <= service.spec.replicas
 
 
 def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> bool:

@@ -6,12 +6,12 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 
 from daemon.leader.orchestration.scope import AppName
-from daemon.leader.orchestration.services.rollout import tracked
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.services import external_ids, is_ordered, uses_external
 from daemon.state.task_spec import spec_of, spec_of_any
-from daemon.state.task_steps import lose_tasks_of_lost_hosts, stop_task
+from daemon.state.task_steps import mark_lost_tasks, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
 from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
@@ -23,7 +23,7 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     Tasks lost with a host do not block this: they stay, without a service, until the host is back and has cleaned
     up, or is removed.
     """
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id), nodes)
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
     running = False
     tasks = draft.tasks_of(service.meta.id)
     lowest = 0
@@ -52,7 +52,7 @@ def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.No
     for task in draft.store.table(objects.Task).by("service", service_id):
         if draft.full:
             return
-        lose_tasks_of_lost_hosts(draft, [task], nodes)
+        mark_lost_tasks(draft, [task], nodes)
         stop_task(draft, task, "its service is removed")
         latest = draft.get(objects.Task, task.meta.id)
         if latest is not None and ended(latest) and gone(latest):
@@ -152,7 +152,7 @@ def _networks(task: objects.Task) -> Iterable[str]:
 
 def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
     """Returns the service's spec and those that an automatic rollback may restore."""
-    return [service.spec, *(revision.spec for revision in service.revisions if tracked(service))]
+    return [service.spec, *(revision.spec for revision in service.revisions if rollout_unfinished(service))]
 
 
 def _own(spec: objects.ServiceSpec) -> list[str]:

@@ -24,49 +24,49 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.leader.orchestration.placement.devices import has_devices
-from daemon.leader.orchestration.services.clean_slots import Serving, Sorted, changed_slots, sort_replicas
+from daemon.leader.orchestration.services.clean_slots import Serving, SlotPartition, changed_slots, partition_replicas
 from daemon.leader.orchestration.services.companions import (
     follow_owners,
-    goes_over,
     kept_for_sharers,
     may_have_ended_with_owner,
+    owner_was_replaced,
 )
 from daemon.leader.orchestration.services.drain import waits_for_data
 from daemon.leader.orchestration.services.rollout import (
-    Counts,
     RolloutLimits,
+    RolloutProgress,
     advance,
     begin_rollout,
     end_split,
     handle_failures,
     limits_of_rollout,
-    tell_waiting,
-    tracked,
-    waits_for_others,
+    rollout_unfinished,
+    set_waiting_message,
+    waits_for_dependencies,
 )
 from daemon.state import tasks as restart_plan
 from daemon.state.budget import may_disrupt, stops_first
-from daemon.state.companions import shares
+from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
-from daemon.state.images import on_its_way
+from daemon.state.images import is_fetching_images
 from daemon.state.leases import clash, host_ports
-from daemon.state.migration import gave_up, moves
+from daemon.state.migration import abandon_failed_move, is_move
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.services import (
     closed_slots,
-    follows_hosts,
     has_own_volumes,
     hosts_of_slots,
+    is_global,
     is_ordered,
     kept_until_unix_ms,
-    left_out,
+    slot_removal_reason,
     slots_of,
     zone_of_slot,
 )
 from daemon.state.task_spec import spec_of
-from daemon.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
+from daemon.state.task_steps import create_task, mark_lost_tasks, prune_tasks, stop_task
 from daemon.state.tasks import (
     age_key,
     alive,
@@ -97,28 +97,28 @@ class Slots:
     failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
     stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
     gaps: set[int] = field(default_factory=set)  # slots that wait for that
-    course: RolloutLimits = field(default_factory=lambda: limits_of_rollout(objects.Service(), 0))
+    limits: RolloutLimits = field(default_factory=lambda: limits_of_rollout(objects.Service(), 0))
     kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
     has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
-    keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: Sorted[Serving] = field(default_factory=Sorted)  # its clean slots are in none of the above
+    last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
+    rest: SlotPartition[Serving] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
     clean_fresh: int = 0  # of those, with the newest version
 
     @property
-    def both_sides(self) -> bool:
+    def before_switch(self) -> bool:
         """Returns whether traffic has yet to switch to the new tasks, so that all old ones must stay."""
         return self.service.HasField("traffic") and not self.service.traffic.switched
 
     @property
-    def stands_still(self) -> bool:
+    def stalled(self) -> bool:
         """Returns whether the update is stalled, so that an old task that ends is replaced by the old version."""
-        return self.halted or self.course.stopped or self.both_sides or self.held_back
+        return self.halted or self.limits.stopped or self.before_switch or self.held_back
 
     @property
     def stop_first(self) -> bool:
-        return self.course.config.order == objects.UPDATE_ORDER_STOP_FIRST
+        return self.limits.config.order == objects.UPDATE_ORDER_STOP_FIRST
 
     def must_empty(self, slot: int) -> bool:
         """Returns whether the update is stop-first and a task of the slot has not ended. That need not be the newest
@@ -130,12 +130,12 @@ class Slots:
     def at_limit(self) -> bool:
         """Returns whether no further slot may get the new version for now."""
         fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
-        return self.stands_still or self.clean_fresh + sum(fresh) >= self.course.limit
+        return self.stalled or self.clean_fresh + sum(fresh) >= self.limits.limit
 
     @cached_property
-    def clean_pattern(self) -> list[objects.Task]:
+    def clean_template(self) -> list[objects.Task]:
         """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (each.task for each in self.rest.calm.values() if each.generation != self.service.generation)
+        old = (each.task for each in self.rest.clean.values() if each.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
@@ -146,36 +146,36 @@ def plan_service(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
 ) -> None:
     """Plans one service that is not being removed. `only` limits it to these slots, as steady_state.py allows."""
-    rest = sort_replicas(draft, service, nodes) if only is None else None
+    rest = partition_replicas(draft, service, nodes) if only is None else None
     planned = only if rest is None else rest.others  # which grows with each slot that is marked dirty
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
     follow_owners(draft, service, planned)
     _follow_zones(draft, service, planned)
     service = begin_rollout(draft, service)
     held = False
-    if tracked(service):
+    if rollout_unfinished(service):
         service = draft.edit(service)
-        held = waits_for_others(draft, service)
+        held = waits_for_dependencies(draft, service)
     if rest is not None:
         rest.mark_dirty(changed_slots(draft, service.meta.id))
-    slots = _observe(draft, service, planned, rest or Sorted())
+    slots = _observe(draft, service, planned, rest or SlotPartition())
     slots.held_back = held
     slots.misfits = misfits(slots.tasks, nodes)
-    hosts = nodes if only is None or not follows_hosts(service.spec) else hosts_of_slots(draft.store, only, nodes)
-    calm = slots.rest.calm
-    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in calm.values())])
-    _mark_dirty(draft, slots, [slot for slot in calm if slot not in filled])
+    hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
+    clean = slots.rest.clean
+    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in clean.values())])
+    _mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
     remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
     if away:
         filled = set(filled) - away
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
-    slots.course = limits_of_rollout(service, len(filled))
-    if handle_failures(draft, service, slots.course, len(filled), slots.failed):
+    slots.limits = limits_of_rollout(service, len(filled))
+    if handle_failures(draft, service, slots.limits, len(filled), slots.failed):
         return
-    slots.course = limits_of_rollout(service, len(filled))
-    if slots.course.decides_failures:
+    slots.limits = limits_of_rollout(service, len(filled))
+    if slots.limits.has_failure_action:
         slots.halted = False
     in_turn = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
     for slot in sorted(slots.wanted, reverse=True):
@@ -185,16 +185,18 @@ def plan_service(
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
                 if not _draining(task, nodes) or may_disrupt(draft, task, nodes):
-                    stop_task(draft, task, left_out(service, slot, hosts_of_slots(draft.store, [slot], nodes)))
+                    stop_task(
+                        draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
+                    )
             in_turn = is_ordered(service.spec)
-    for slot in sorted(slot for slot in filled if slot not in calm):
+    for slot in sorted(slot for slot in filled if slot not in clean):
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
     if filled or not away:  # else its rollout would be done before any task has tried the new version
         _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
-    forget_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
+    prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
 
 
 def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:
@@ -205,28 +207,28 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
             draft.edit(task).zone = zone
 
 
-def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: Sorted[Serving]) -> Slots:
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[Serving]) -> Slots:
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.clean_fresh = [each.generation for each in rest.calm.values()].count(service.generation)
-    slots.has_older = slots.clean_fresh < len(rest.calm)
-    _take_in(draft, slots, draft.tasks_of(service.meta.id, only))
+    slots.clean_fresh = [each.generation for each in rest.clean.values()].count(service.generation)
+    slots.has_older = slots.clean_fresh < len(rest.clean)
+    _add_tasks(draft, slots, draft.tasks_of(service.meta.id, only))
     return slots
 
 
-def _mark_dirty(draft: Draft, slots: Slots, calm: list[int]) -> None:
+def _mark_dirty(draft: Draft, slots: Slots, clean: list[int]) -> None:
     """Adds these clean slots to those that are planned."""
-    slots.clean_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
-    slots.rest.mark_dirty(calm)
-    _take_in(draft, slots, draft.tasks_of(slots.service.meta.id, calm))
+    slots.clean_fresh -= sum(slots.current(slots.rest.clean[slot].task) for slot in clean)
+    slots.rest.mark_dirty(clean)
+    _add_tasks(draft, slots, draft.tasks_of(slots.service.meta.id, clean))
 
 
-def _take_in(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
+def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
     new: dict[int, list[objects.Task]] = {}
     for task in sorted(of_new_slots, key=age_key):
         slots.tasks.append(task)
         if task.status.started_unix_ms:
-            slots.keepers[task.slot] = task
+            slots.last_started[task.slot] = task
         if wanted(task):
             new.setdefault(task.slot, []).append(task)
             slots.has_older = slots.has_older or not slots.current(task)
@@ -255,25 +257,27 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
             slots.gaps.add(slot)
         else:
             slots.wanted[slot] = [
-                create_task(draft, slots.service, slot, like=_pattern(slots, slot), inherits=_left_by(slots, slot))
+                create_task(
+                    draft, slots.service, slot, like=_template_task(slots, slot), inherits=_inherits_from(slots, slot)
+                )
             ]
         return
     newest, older = wanted_here[-1], wanted_here[:-1]
     older = _older_that_live(draft, slots, slot, older)
-    if gave_up(draft, newest, older):
+    if abandon_failed_move(draft, newest, older):
         slots.wanted[slot] = older
         return
     if ended(newest):
-        newest = _follow(draft, slots, slot, newest)
+        newest = _successor_of(draft, slots, slot, newest)
     elif older:
         slots.wanted[slot] = _finish_surge(draft, slots, newest, older, nodes)
         return
     slots.wanted[slot] = [*older, newest]
 
 
-def _left_by(slots: Slots, slot: int) -> str:
+def _inherits_from(slots: Slots, slot: int) -> str:
     """Returns the id of the task whose anonymous volumes the slot's next task may inherit."""
-    before = slots.keepers.get(slot)
+    before = slots.last_started.get(slot)
     return (before.inherits or before.meta.id) if before is not None and before.status.keeps_data else ""
 
 
@@ -282,21 +286,21 @@ def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[obje
     the last ended task of the old version gets a successor of that version, since the new one cannot take over."""
     live = [task for task in older if not ended(task)]
     over = [task for task in older if ended(task)]
-    if over and not live and slots.stands_still and not slots.current(over[-1]):
-        follower = _follow(draft, slots, slot, over.pop())
+    if over and not live and slots.stalled and not slots.current(over[-1]):
+        follower = _successor_of(draft, slots, slot, over.pop())
         live = [follower]
     for task in over:
         stop_task(draft, task, "")
     return [task for task in live if not ended(task)]
 
 
-def _follow(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
+def _successor_of(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
     """Returns the successor of an ended task, or the task itself if it is not restarted."""
     if not slots.current(over) and not slots.at_limit and not slots.must_empty(slot):
         # The new version takes over, without the restart back-off of the old one.
         stop_task(draft, over, "replaced by a newer version")
-        return create_task(draft, slots.service, slot, inherits=_left_by(slots, slot))
-    restart = restart_plan.after_end(over, draft.now_unix_ms)
+        return create_task(draft, slots.service, slot, inherits=_inherits_from(slots, slot))
+    restart = restart_plan.next_restart(over, draft.now_unix_ms)
     if restart is None or may_have_ended_with_owner(draft, over):
         return over
     stop_task(draft, over, "")
@@ -304,7 +308,7 @@ def _follow(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> object
         draft,
         slots.service,
         slot,
-        inherits=_left_by(slots, slot),
+        inherits=_inherits_from(slots, slot),
         like=None if slots.current(over) else over,
         not_before_unix_ms=restart.not_before_unix_ms,
         attempt=restart.attempt,
@@ -320,7 +324,7 @@ def _finish_surge(
     nodes: Mapping[str, objects.Node],
 ) -> list[objects.Task]:
     """Stops the tasks that `newest` has replaced, or `newest` if it is no longer needed. Returns those that stay."""
-    if slots.both_sides and slots.current(newest):
+    if slots.before_switch and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
         stay = _kept(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
@@ -332,7 +336,7 @@ def _finish_surge(
     if at is not None:
         draft.wake_at(at)
     for task in older:
-        needed = _leaves(slots, task, nodes) or moves(newest) or goes_over(draft, task)
+        needed = _leaves(slots, task, nodes) or is_move(newest) or owner_was_replaced(draft, task)
         if task.generation == newest.generation and serving(task) and not needed:
             # Stop those on draining hosts too, or they would get another replacement that is just as needless.
             needless = [newest, *(other for other in older if _leaves(slots, other, nodes))]
@@ -342,7 +346,7 @@ def _finish_surge(
     stay = []
     for task in older:
         # A task that is not serving may hold what the new task needs; a volume or a port must be released first.
-        holds = _stops_first(slots, task, _leaves(slots, task, nodes) or moves(newest)) or _holds_port(
+        holds = _stops_first(slots, task, _leaves(slots, task, nodes) or is_move(newest)) or _holds_port(
             task, newest, nodes
         )
         holds = holds or _holds_devices(draft, task, newest, nodes)
@@ -366,16 +370,16 @@ def _kept(
     return [task for task in older if task.generation < split and serving(task) and not _draining(task, nodes)]
 
 
-def _pattern(slots: Slots, slot: int) -> objects.Task | None:
+def _template_task(slots: Slots, slot: int) -> objects.Task | None:
     """Returns the old-version task to copy into an empty slot while the new version may not spread, else None."""
     spec = slots.service.spec
     # A task of a version that is held back would leave the slot empty.
-    last = slots.keepers.get(slot) if slots.held_back else None
+    last = slots.last_started.get(slot) if slots.held_back else None
     slots.has_older = slots.has_older or last is not None
     if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
         return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
-    return min([*old, *slots.clean_pattern], key=age_key, default=last)
+    return min([*old, *slots.clean_template], key=age_key, default=last)
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
@@ -385,25 +389,25 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     _mark_next_to_update_dirty(draft, slots, closed)
     outdated = []
     unsettled = len(slots.gaps)
-    passed_over = set(slots.service.rollout.failed_slots) if slots.course.decides_failures else set()
+    skipped_count = set(slots.service.rollout.failed_slots) if slots.limits.has_failure_action else set()
     for slot, tasks in sorted(slots.wanted.items()):
         newest = tasks[-1]
         if slots.current(newest):
             at = settled_at_unix_ms(newest)
-            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in passed_over:
+            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in skipped_count:
                 unsettled += 1
                 if at is not None:
                     draft.wake_at(at)
         else:
             outdated.append(slot)
     kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
-    if follows_hosts(slots.service.spec):
-        tell_waiting(draft, slots.service, [closed[slot] for slot in kept])
-    fetching = {slot for slot in outdated if _image_comes(draft, slots, slots.wanted[slot][-1])}
+    if is_global(slots.service.spec):
+        set_waiting_message(draft, slots.service, [closed[slot] for slot in kept])
+    fetching = {slot for slot in outdated if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
     if fetching and len(fetching) == len(outdated):
         return
-    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, passed_over)
-    if not advance(draft, slots.service, slots.course, counts) or slots.halted:
+    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_count)
+    if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
     room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
     for slot in sorted(outdated, key=lambda slot: (slot in closed, _costs_a_ready_task(slots, slot), slot)):
@@ -412,7 +416,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         if slot in fetching or slot in kept:
             continue
         old = slots.wanted[slot][-1]
-        if _costs_a_ready_task(slots, slot) and unsettled >= slots.course.at_once:
+        if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
             return
         unsettled += 1
         room -= 1
@@ -421,17 +425,17 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
     """Marks dirty as many clean slots as one pass can update, plus those that it would report or skip."""
-    service, calm = slots.service, slots.rest.calm
-    if slots.clean_fresh == len(calm):
+    service, clean = slots.service, slots.rest.clean
+    if slots.clean_fresh == len(clean):
         return
-    generation, left, dirty = service.generation, min(slots.course.at_once, CHANGES_MAX), []
-    for slot in sorted(slot for slot, each in calm.items() if each.generation != generation):
+    generation, left, dirty = service.generation, min(slots.limits.at_once, CHANGES_MAX), []
+    for slot in sorted(slot for slot, each in clean.items() if each.generation != generation):
         if slot in closed or left:
             dirty.append(slot)
-            left -= slot not in closed and not _image_comes(draft, slots, calm[slot].task)
+            left -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
     _mark_dirty(draft, slots, dirty)
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
-    if slots.clean_fresh < len(calm) and draft.now_unix_ms < until_unix_ms:
+    if slots.clean_fresh < len(clean) and draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)  # the others may wait for their image
 
 
@@ -447,8 +451,8 @@ def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
 
 
 def _counts(
-    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, passed_over: Set[int]
-) -> Counts:
+    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, skipped_count: Set[int]
+) -> RolloutProgress:
     back = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
     ready = slots.clean_fresh + sum(
@@ -458,13 +462,13 @@ def _counts(
     split = slots.service.traffic.generation if slots.service.HasField("traffic") else 0
     older = sum(task.generation < split for tasks in slots.wanted.values() for task in tasks[:-1])
     end_split(draft, slots.service, older)
-    return Counts(
+    return RolloutProgress(
         slots=slot_count,
         fresh=len(newest) - outdated + slots.clean_fresh,
-        outdated=outdated + len(slots.rest.calm) - slots.clean_fresh,
+        outdated=outdated + len(slots.rest.clean) - slots.clean_fresh,
         unsettled=unsettled,
         replacing=sum(
-            len(tasks) > 1 and slots.current(tasks[-1]) and slot not in passed_over and not slots.kept_until_unix_ms
+            len(tasks) > 1 and slots.current(tasks[-1]) and slot not in skipped_count and not slots.kept_until_unix_ms
             for slot, tasks in slots.wanted.items()
         ),
         all_ready=ready == slot_count,
@@ -473,7 +477,7 @@ def _counts(
 
 def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> None:
     """Starts moving tasks off draining hosts. Tasks tied to the host by a volume are left to drain.py."""
-    if named_volumes(slots.service.spec) or shares(slots.service.spec):
+    if named_volumes(slots.service.spec) or is_companion(slots.service.spec):
         return
     split = slots.service.traffic.generation  # the older side of a blue/green change is not on the move
     moving = sum(sum(alive(task) and task.generation >= split for task in tasks) > 1 for tasks in slots.wanted.values())
@@ -506,7 +510,7 @@ def _replace(
             stop_task(draft, task, why)
         slots.gaps.add(slot)
         return
-    fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _left_by(slots, slot))
+    fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _inherits_from(slots, slot))
     piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or will
     if _stops_first(slots, old, leaves) or not assigned(old) or ended(old) or piled_up:
         stop_task(draft, old, why)
@@ -524,19 +528,19 @@ def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
 
 def _hands_over(slots: Slots, old: objects.Task) -> bool:
     """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
-    said = slots.course.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
+    said = slots.limits.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
     return not said and has_local_data(old)
 
 
-def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:
+def _waits_for_image(draft: Draft, slots: Slots, old: objects.Task) -> bool:
     """Returns whether a stop-first task should keep serving while its host fetches the new image. The wait is
     limited, since the host may lack the space, and is skipped in a rollback, which is urgent."""
     service = slots.service
     stop_first = slots.stop_first or _stops_first(slots, old)
-    if not stop_first or not serving(old) or not tracked(service) or service.rollout.back_to:
+    if not stop_first or not serving(old) or not rollout_unfinished(service) or service.rollout.back_to:
         return False
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
-    if draft.now_unix_ms >= until_unix_ms or not on_its_way(draft.store, service, old.node_id):
+    if draft.now_unix_ms >= until_unix_ms or not is_fetching_images(draft.store, service, old.node_id):
         return False
     draft.wake_at(until_unix_ms)
     return True

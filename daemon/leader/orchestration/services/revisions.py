@@ -17,7 +17,7 @@ from daemon.state.leases import LeasePool
 from daemon.state.network_grants import check_address_grants
 from daemon.state.ports import Changes, PortLeases, settle_vip
 from daemon.state.routes import check_routes
-from daemon.state.services import as_tasks_see, network_of, volume_of
+from daemon.state.services import network_of, task_relevant_spec, volume_of
 from daemon.state.task_spec import spec_of_any
 from daemon.state.tasks import named_volumes
 from daemon.state.volumes import spec_of_slot
@@ -33,7 +33,7 @@ Rollout = objects.Rollout
 
 
 @dataclass
-class Collected:
+class ChangeSet:
     """Collects changes that are applied together, or not at all if one is refused."""
 
     created: list[Message] = field(default_factory=list)
@@ -131,12 +131,12 @@ def find_revision(service: objects.Service, number: int = 0) -> objects.Revision
 def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -> bool:
     """Returns whether the task, or the tasks of the revision, match what the service would create now."""
     spec = spec_of_slot(service.spec, one.slot) if isinstance(one, objects.Task) else service.spec
-    return one.image_digest == service.image_digest and as_tasks_see(spec_of_any(one)) == as_tasks_see(spec)
+    return one.image_digest == service.image_digest and task_relevant_spec(spec_of_any(one)) == task_relevant_spec(spec)
 
 
 def plan_revert(
     store: Store, leases: LeasePool, service: objects.Service, revision: objects.Revision, now_unix_ms: int, why: str
-) -> tuple[objects.Service, Collected]:
+) -> tuple[objects.Service, ChangeSet]:
     """Returns the rolled-back service and all changes that the rollback needs. The replica count, autoscaling and
     the service's labels stay as they are. Raises Refused if something that the revision used is gone or has another
     holder."""
@@ -163,7 +163,7 @@ def plan_revert(
             "gone; deploy the older file instead",
             Kind.NOT_POSSIBLE,
         )
-    changes = Collected()
+    changes = ChangeSet()
     settle_vip(store, leases, changes, after)
     ports = PortLeases(store, leases)
     ports.want(after)

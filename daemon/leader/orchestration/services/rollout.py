@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
 from daemon.node.errors import Refused
 from daemon.state import tasks as restart_plan
-from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.dependencies import dependency_wait, started_generations
 from daemon.state.draft import Draft
 from daemon.state.services import gets_traffic, has_own_volumes, kept_until_unix_ms
 from daemon.state.task_spec import spec_of
@@ -75,18 +75,18 @@ def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
     return is_right
 
 
-def waits_for_others(draft: Draft, service: objects.Service) -> bool:
+def waits_for_dependencies(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the rollout must wait for services that the new version depends on, and names them in its
     message. `service` must be the draft's editable copy."""
     rollout = service.rollout
     if rollout.released or rollout.back_to:
         return False
-    held = held_back(draft, service)
+    held = dependency_wait(draft, service)
     if rollout.state == objects.Rollout.STATE_GOING:
         rollout.message = held or ""
     rollout.released = held is None and bool(service.spec.depends_on)
     # If no version has ever run, there is none to keep running: tasks of the new one wait in their slots.
-    return held is not None and bool(begun_versions(draft.tasks_of(service.meta.id)))
+    return held is not None and bool(started_generations(draft.tasks_of(service.meta.id)))
 
 
 # The progress of a rollout: how many tasks at once, how far, and when it continues, fails, switches and is done.
@@ -111,13 +111,13 @@ class RolloutLimits:
     stopped: bool  # no replacement may start
 
     @property
-    def decides_failures(self) -> bool:
+    def has_failure_action(self) -> bool:
         """Returns whether failed new tasks count toward a failure action, rather than pause the rollout until up."""
         return self.config.failure_action != objects.FAILURE_ACTION_UNSPECIFIED
 
 
 @dataclass(frozen=True)
-class Counts:
+class RolloutProgress:
     """Counts the progress of a rollout, in slots."""
 
     slots: int
@@ -128,7 +128,7 @@ class Counts:
     all_ready: bool  # every slot is fresh and may be relied on
 
 
-def tracked(service: objects.Service) -> bool:
+def rollout_unfinished(service: objects.Service) -> bool:
     """Returns whether the service has an unfinished rollout, including a paused or failed one."""
     rollout = service.rollout
     return rollout.generation == service.generation and rollout.state not in (
@@ -147,24 +147,24 @@ def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimit
     at_once = config.parallelism or max(slot_count, 1)
     if service.HasField("traffic"):
         at_once = max(slot_count, 1)  # the new side is not relied on before it is complete
-    stopped = tracked(service) and rollout.state not in _UNDER_WAY
+    stopped = rollout_unfinished(service) and rollout.state not in _UNDER_WAY
     return RolloutLimits(config, at_once, _limit(service, slot_count), stopped)
 
 
 def _limit(service: objects.Service, slot_count: int) -> int:
     steps, step = service.spec.rollout.steps, service.rollout.step
-    if not tracked(service) or service.rollout.back_to or step >= len(steps):
+    if not rollout_unfinished(service) or service.rollout.back_to or step >= len(steps):
         return slot_count
     tasks = steps[step].tasks or -(-steps[step].share_millionths * slot_count // MILLION)
     return min(tasks, slot_count)
 
 
 def handle_failures(
-    draft: Draft, service: objects.Service, course: RolloutLimits, slots: int, failed: Iterable[objects.Task]
+    draft: Draft, service: objects.Service, limits: RolloutLimits, slots: int, failed: Iterable[objects.Task]
 ) -> bool:
     """Records failed new tasks and applies the failure action. Returns True if that started a rollback, which makes
     the caller's view of the service stale."""
-    if not tracked(service) or course.stopped or not course.decides_failures:
+    if not rollout_unfinished(service) or limits.stopped or not limits.has_failure_action:
         return False
     found = {task.slot: task for task in failed}
     news = sorted(found.keys() - set(service.rollout.failed_slots))
@@ -173,10 +173,10 @@ def handle_failures(
     edited = draft.edit(service)
     edited.rollout.failed_slots.extend(news)
     count = len(edited.rollout.failed_slots)
-    action = course.config.failure_action
-    if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= course.config.max_failure_millionths * slots:
+    action = limits.config.failure_action
+    if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
-    words = f"{count} of {slots} new tasks failed: {restart_plan.ending(found[news[0]])}"
+    words = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
         try:
             revision = find_revision(edited)
@@ -192,27 +192,27 @@ def handle_failures(
     return False
 
 
-def tell_waiting(draft: Draft, service: objects.Service, hosts: Sequence[str]) -> None:
+def set_waiting_message(draft: Draft, service: objects.Service, hosts: Sequence[str]) -> None:
     """Sets the rollout's message to name a host that keeps an old task because it accepts no new ones."""
     words = f"waits until {hosts[0]} accepts tasks" if hosts else ""
     rollout = service.rollout
-    if tracked(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
+    if rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
         draft.edit(service).rollout.message = words
 
 
-def advance(draft: Draft, service: objects.Service, course: RolloutLimits, counts: Counts) -> bool:
+def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, counts: RolloutProgress) -> bool:
     """Advances the rollout's state. Returns whether more tasks may be replaced now."""
-    if not tracked(service):
-        return not course.stopped
+    if not rollout_unfinished(service):
+        return not limits.stopped
     rollout, now = service.rollout, draft.now_unix_ms
     settled_unix_ms = 0 if counts.unsettled else rollout.settled_unix_ms or now
     if settled_unix_ms != rollout.settled_unix_ms:
         rollout = draft.edit(service).rollout
         rollout.settled_unix_ms = settled_unix_ms
-    if course.stopped:
+    if limits.stopped:
         return False
     if counts.unsettled:
-        return course.config.delay_ms == 0
+        return limits.config.delay_ms == 0
     if counts.all_ready and service.HasField("traffic") and not service.traffic.switched:
         traffic = draft.edit(service).traffic
         traffic.switched, traffic.switched_unix_ms = True, now
@@ -220,11 +220,11 @@ def advance(draft: Draft, service: objects.Service, course: RolloutLimits, count
     if counts.outdated:
         if not _next_step(draft, service, counts):
             return False
-        if counts.fresh and not _after(draft, service, course.config.delay_ms):
+        if counts.fresh and not _after(draft, service, limits.config.delay_ms):
             return False
         draft.edit(service).rollout.settled_unix_ms = 0  # at least one is begun now
         return True
-    if not counts.replacing and _after(draft, service, course.config.monitor_ms):
+    if not counts.replacing and _after(draft, service, limits.config.monitor_ms):
         _done(draft, service)
     return False
 
@@ -236,7 +236,7 @@ def end_split(draft: Draft, service: objects.Service, older: int) -> None:
         draft.edit(service).ClearField("traffic")
 
 
-def _next_step(draft: Draft, service: objects.Service, counts: Counts) -> bool:
+def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) -> bool:
     """Advances through the canary steps that are complete. Returns whether more tasks may be replaced."""
     rollout, steps = service.rollout, service.spec.rollout.steps
     while counts.fresh >= _limit(service, counts.slots):

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import cache
 
 from daemon.state.draft import Draft
-from daemon.state.files import words_of
+from daemon.state.files import format_file_mount
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
@@ -25,7 +25,7 @@ def newest_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name:
 
 def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
     """Returns descriptions of the files that the spec refers to and the cluster no longer has."""
-    return [words_of(mount) for mount in all_files(spec) if store.get(objects.TaskFile, mount.file_id) is None]
+    return [format_file_mount(mount) for mount in all_files(spec) if store.get(objects.TaskFile, mount.file_id) is None]
 
 
 def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.job_runs import going
-from daemon.leader.orchestration.services.rollout import tracked
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.constraint_violations import misplaced
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered
@@ -27,7 +27,7 @@ class PendingWork:
     wake_at_unix_ms: int | None = None
 
     @property
-    def restless(self) -> bool:
+    def unsteady(self) -> bool:
         return self.slots is None or bool(self.slots)
 
 
@@ -36,7 +36,7 @@ def has_separate_slots(service: objects.Service | None) -> bool:
     return service is not None and not (_is_busy(service) or is_job(service.spec) or is_ordered(service.spec))
 
 
-def by_slots(draft: Draft, service: objects.Service | None, slots: Collection[int]) -> bool:
+def can_plan_by_slots(draft: Draft, service: objects.Service | None, slots: Collection[int]) -> bool:
     """Returns whether planning these slots equals planning the whole service, provided all others are steady."""
     if service is None or not has_separate_slots(service):
         return False
@@ -57,21 +57,21 @@ def pending_work_of(
     if _is_busy(service) or going(service):
         return PendingWork(None, wake_at_unix_ms)
     tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
-    restless = {task.slot for task, _ in misplaced(tasks, nodes)}
+    unsteady = {task.slot for task, _ in misplaced(tasks, nodes)}
     taken: set[int] = set()
     for task in tasks:
         if task.HasField("absence"):
-            restless.add(task.slot)
+            unsteady.add(task.slot)
         elif wanted(task) and not (job and ended(task)):
             if task.slot in taken or task.generation != service.generation or _may_move(draft, task, nodes):
-                restless.add(task.slot)
+                unsteady.add(task.slot)
             taken.add(task.slot)
-    return PendingWork(frozenset(restless), wake_at_unix_ms)
+    return PendingWork(frozenset(unsteady), wake_at_unix_ms)
 
 
 def _is_busy(service: objects.Service) -> bool:
     begins = service.rollout.generation == service.generation and not service.rollout.begun
-    rolls = not is_job(service.spec) and (begins or tracked(service) or service.HasField("traffic"))
+    rolls = not is_job(service.spec) and (begins or rollout_unfinished(service) or service.HasField("traffic"))
     return rolls or service.removing or not service.image_digest
 
 

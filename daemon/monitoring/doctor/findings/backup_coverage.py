@@ -48,7 +48,7 @@ def coverage_findings(
         *_live_copies(held, lasting, by_app),
         *_without_schedule(held, by_app, targets),
         *(_anonymous(each, anonymous[each.meta.id]) for each in lasting if each.meta.id in anonymous),
-        *(finding for each in present for finding in _elsewhere(each)),
+        *(finding for each in present for finding in _external_mounts(each)),
     ]
     if (more := len(found) - FINDINGS_MAX) > 0:
         found[FINDINGS_MAX:] = [shown_note(CHECK, f"{more} more notes on data without a sound backup are left out", "")]
@@ -103,7 +103,7 @@ def _anonymous(service: Service, task: Task) -> Finding:
     return shown_note(CHECK, message, advice_on(service, advice))
 
 
-def _elsewhere(service: Service) -> Iterator[Finding]:
+def _external_mounts(service: Service) -> Iterator[Finding]:
     name, mounts = name_in_cluster(service), service.spec.container.mounts
     if paths := data_mounts(service.spec):
         advice = "back it up on the host, or bring it into a named volume: `fairway volume import --help`"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
-from daemon.monitoring.doctor.findings.builders import error, several, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, warning
 from daemon.monitoring.doctor.findings.host import CERTIFICATE_LEFT_MS_WARN
 from daemon.state.tenants import advice_on
 from proto.doctor_pb2 import Finding
@@ -26,7 +26,7 @@ def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) 
 
 
 def _own_certificate_finding(users: Sequence[Certificate], now_unix_ms: int) -> Finding:
-    own, hosts = users[0].own, several([each.meta.name for each in users])
+    own, hosts = users[0].own, format_list([each.meta.name for each in users])
     works_tomorrow = own.not_before_unix_ms <= now_unix_ms < own.not_after_unix_ms - 86_400_000
     advice = advice_on(users[0], f"deploy a new one, or run `fairway secret rotate {own.secret} FILE`")
     return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {own.problem}", advice)

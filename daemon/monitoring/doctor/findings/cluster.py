@@ -11,7 +11,7 @@ from statistics import median
 from daemon.leader.reports.conditions import PATH_KINDS
 from daemon.monitoring.doctor.findings.backup_coverage import coverage_findings
 from daemon.monitoring.doctor.findings.backups import backup_findings
-from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
 from daemon.monitoring.doctor.findings.certificates import certificate_findings
 from daemon.monitoring.doctor.findings.faults import fault_findings
 from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
@@ -19,7 +19,7 @@ from daemon.monitoring.doctor.findings.rehearsal import rehearsal_finding
 from daemon.monitoring.doctor.findings.services import ServiceHealth
 from daemon.monitoring.doctor.findings.zones import zone_findings
 from daemon.node.host.conditions import (
-    BARRING,
+    BLOCKING,
     CPU,
     FAILING_ROUTES,
     PROXY,
@@ -100,7 +100,7 @@ class ClusterFacts:
     now_unix_ms: int
     ca_left_ms: int | None = None
     floating_held: Collection[str] = ()  # floating addresses that a host holds
-    spreads_again: bool = False  # a host came back too late for its tasks
+    rebalance_pending: bool = False  # a host came back too late for its tasks
     webhooks: Sequence[Webhook] = ()
     certificates: Sequence[Certificate] = ()
     volumes: Sequence[objects.Volume] = ()
@@ -143,10 +143,10 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
                 finding.where = names.get(node_id, node_id)
                 found.append(finding)
     found += _conditions(facts, names)
-    return in_order(found)
+    return sort_findings(found)
 
 
-def in_order(findings: Iterable[Finding]) -> list[Finding]:
+def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Sorts findings by level, the worst first, and then by location."""
     return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
 
@@ -283,7 +283,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
         if finding is not None:
             finding.where = node.meta.name
             yield (finding)
-    if facts.spreads_again:
+    if facts.rebalance_pending:
         yield note(
             "hosts",
             "tasks are spread unevenly since a host came back late; they move when the cluster is quiet",
@@ -300,7 +300,7 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
             versions.setdefault(version, []).append(names[node.meta.id])
     if len(versions) < 2:
         return []
-    words = "; ".join(f"{version}: {several(sorted(hosts))}" for version, hosts in sorted(versions.items()))
+    words = "; ".join(f"{version}: {format_list(sorted(hosts))}" for version, hosts in sorted(versions.items()))
     return [
         warning("versions", f"hosts run different versions of Fairway ({words})", f"finish the upgrade: {Page.UPGRADE}")
     ]
@@ -346,7 +346,7 @@ def _misplaced(facts: ClusterFacts) -> list[Finding]:
     return [
         warning(
             "services",
-            f"{in_tenant(name, tenant)}: {several(sorted(each.meta.name for each in tasks))} may not run there any "
+            f"{in_tenant(name, tenant)}: {format_list(sorted(each.meta.name for each in tasks))} may not run there any "
             f"more: {why}",
             "they move when another host fits that has room, unless their data are there; "
             + advice_on(tasks[0], f"`fairway why {name}`"),
@@ -403,7 +403,7 @@ _PAGES = {
     REBOOT_NEEDED: Page.MAINTENANCE,
     SECURITY_UPDATES: Page.MAINTENANCE,
     DISK_USE: Page.OPERATIONS,
-    **dict.fromkeys(BARRING, Page.OPERATIONS),
+    **dict.fromkeys(BLOCKING, Page.OPERATIONS),
 }
 
 

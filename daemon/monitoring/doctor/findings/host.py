@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from daemon.agent.usage.samples import VolumeSample
-from daemon.monitoring.doctor.findings.builders import error, note, several, warning
-from daemon.monitoring.doctor.findings.other_programs import neighbour_findings
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
+from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms
 from net.differences import DEVICE, DNS, Difference
@@ -124,7 +124,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
         *_resources(facts),
         *(finding for volume in facts.volumes for finding in volume_findings(volume)),
         *_network(facts),
-        *neighbour_findings(facts.neighbours, facts.filters_in_the_way, member=facts.member),
+        *other_program_findings(facts.neighbours, facts.filters_in_the_way, member=facts.member),
         *(_names(facts) if facts.member else ()),
         *_consensus(facts),
     ]
@@ -152,7 +152,7 @@ def _runtime(facts: HostFacts) -> Iterator[Finding]:
     if facts.missing_features:
         yield error(
             "kernel features",
-            f"this host lacks {several(facts.missing_features)}; it gets no tasks",
+            f"this host lacks {format_list(facts.missing_features)}; it gets no tasks",
             "load the module or install a kernel that has it, then `fairway doctor` again",
         )
     left = facts.certificate_left_ms
@@ -282,7 +282,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "data plane",
             f"{count} differences between kernel and desired network were repaired within the last "
             f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
-            f"{several(format_drift([words for _, words in facts.drift]))}",
+            f"{format_list(format_drift([words for _, words in facts.drift]))}",
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
     for problem in facts.path_problems:
@@ -290,20 +290,20 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
     if facts.filters_in_the_way and facts.member:
         yield error(
             "packet filters",
-            f"another program's firewall drops packets of tasks and hosts: {several(facts.filters_in_the_way)}",
+            f"another program's firewall drops packets of tasks and hosts: {format_list(facts.filters_in_the_way)}",
             "fairwayd could not add its rules there: accept there what comes in or goes out by the interfaces fwt* "
             "and fwx0; the daemon's log says why",
         )
     if facts.ports_taken:
         yield warning(
             "published ports",
-            f"programs of this host listen on published ports and keep them: {several(facts.ports_taken)}",
+            f"programs of this host listen on published ports and keep them: {format_list(facts.ports_taken)}",
             "stop the program, or publish another port; other hosts still lead to the service",
         )
     if facts.other_filters:
         yield note(
             "packet filters",
-            f"packet filters of other programs may drop packets: {several(facts.other_filters)}",
+            f"packet filters of other programs may drop packets: {format_list(facts.other_filters)}",
         )
 
 
@@ -340,7 +340,7 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
     if facts.set_aside:
         yield note(
             "consensus",
-            f"damaged files were replaced, and are kept: {several(list(facts.set_aside))}",
+            f"damaged files were replaced, and are kept: {format_list(list(facts.set_aside))}",
             "check the disk. They hold keys and settings: delete them when they are no longer needed",
         )
     if facts.backup_problem:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.identity.network_settings import VXLAN_PORT
 from net.neighbours.programs import Program
@@ -33,19 +33,19 @@ def _without_our_table(path: str) -> str:
     return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
 
 
-def neighbour_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
+def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
     """Yields the conflicts. `firewalls` lists other programs' chains that drop the cluster's traffic."""
     yield from _programs(seen, member=member)
     if seen.ports_taken:
         yield error(
             "ports",
-            f"other programs have ports that fairwayd needs: {several(seen.ports_taken)}",
+            f"other programs have ports that fairwayd needs: {format_list(seen.ports_taken)}",
             "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
         )
     if seen.metrics_port_taken:
         yield warning(
             "metrics port",
-            f"another program has the port for metrics, so none are served: {several(seen.metrics_port_taken)}",
+            f"another program has the port for metrics, so none are served: {format_list(seen.metrics_port_taken)}",
             "stop it, or set `port` in [metrics] of /etc/fairway/fairwayd.toml to another, or to 0 for none",
         )
     for path in seen.saved_firewalls:
@@ -74,19 +74,19 @@ def neighbour_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member:
     elif meeting := [*seen.networks_hidden, *seen.networks_partly_hidden]:
         yield note(
             "address pools",
-            f"the default address pools meet networks of this host: {several(meeting)}",
+            f"the default address pools meet networks of this host: {format_list(meeting)}",
             "`fairway init` takes others by itself; a cluster that has these pools is not for this host",
         )
     if seen.locked_firewalls:
         yield error(
             "packet filters",
-            f"a firewall drops packets of tasks and lets nobody add rules: table {several(seen.locked_firewalls)}",
+            f"a firewall drops packets of tasks and lets nobody add rules: table {format_list(seen.locked_firewalls)}",
             "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
         )
     if firewalls and not member:
         yield note(
             "packet filters",
-            f"another program's firewall drops what it does not know: {several(firewalls)}",
+            f"another program's firewall drops what it does not know: {format_list(firewalls)}",
             "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join, "
             "and 5353/udp if they use `lan`",
         )
@@ -95,7 +95,7 @@ def neighbour_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member:
 def _programs(seen: OtherPrograms, *, member: bool) -> Iterator[Finding]:
     for program, names in seen.programs.items():
         message, advice = _PROGRAMS[program]
-        yield note("other programs", message.format(several(names)), "" if member else advice)
+        yield note("other programs", message.format(format_list(names)), "" if member else advice)
     if seen.overlay_port_owner:
         yield warning(
             "ports",

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from daemon.monitoring.doctor.findings.builders import error, several, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, warning
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
-from daemon.state.services import is_job, serving_wanted
+from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import WINDOW_MS_DEFAULT, age_key, alive, ended, ending, ran_for_ms, succeeded, wanted
+from daemon.state.tasks import WINDOW_MS_DEFAULT, age_key, alive, end_reason, ended, ran_for_ms, succeeded, wanted
 from daemon.state.tenants import advice_on, name_in_cluster, tenant_of
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
@@ -18,12 +18,12 @@ from spec.words import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
 CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
-ROLLOUT_STILL_MS_MAX = 900_000
+ROLLOUT_STALLED_MS_MAX = 900_000
 OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
 
 
 @dataclass(frozen=True)
-class Trouble:
+class ServiceProblem:
     """Describes one problem of a service. `task` is the task to investigate."""
 
     message: str
@@ -37,7 +37,7 @@ class ServiceHealth:
     def __init__(self, service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> None:
         self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
-        self.wanted = serving_wanted(service, tasks)
+        self.wanted = desired_running_count(service, tasks)
         self.ready = sum(wanted(task) and task.status.ready for task in tasks)
         self.unready = [task for task in tasks if wanted(task) and not task.status.ready]
 
@@ -65,10 +65,10 @@ class ServiceHealth:
         for trouble in filter(None, (self.oom_kill() or self.restart_loop(), self.stuck_rollout())):
             yield warning("services", f"{name}: {trouble.message}", trouble.advice)
 
-    def shortfall(self) -> Trouble | None:
+    def shortfall(self) -> ServiceProblem | None:
         if self.ready >= self.wanted:
             return None
-        why = several(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
+        why = format_list(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
         slots = {task.slot for task in self.unready}
         ran = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
         return self._trouble(
@@ -77,7 +77,7 @@ class ServiceHealth:
             self.crashes[-1] if self.crashes else max(ran or self.unready, key=age_key, default=None),
         )
 
-    def restart_loop(self) -> Trouble | None:
+    def restart_loop(self) -> ServiceProblem | None:
         if is_job(self.service.spec):
             return None
         counts: dict[int, int] = {}
@@ -92,16 +92,16 @@ class ServiceHealth:
         last, others = looping[-1], len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
         return self._trouble(
-            f"{who} failing: {ending(last)}", "`fairway ps -a {name}` and `fairway logs {name}` say more", last
+            f"{who} failing: {end_reason(last)}", "`fairway ps -a {name}` and `fairway logs {name}` say more", last
         )
 
-    def oom_kill(self) -> Trouble | None:
+    def oom_kill(self) -> ServiceProblem | None:
         last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)
         if last is None:
             return None
         return self._trouble(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
 
-    def disk_stop(self, replaced_ms_max: int = 0) -> Trouble | None:
+    def disk_stop(self, replaced_ms_max: int = 0) -> ServiceProblem | None:
         """Reports tasks that were stopped for their disk use and await an operator, or were only just replaced."""
         stopped = [
             task
@@ -113,9 +113,9 @@ class ServiceHealth:
         task, others = min(stopped, key=_end_unix_ms), len(stopped) - 1
         stop, more = task.status.disk_stop, f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
         message = f"task {task.app}/{task.meta.name} of tenant {tenant_of(task)} {stop_reason(stop)}"
-        return Trouble(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
+        return ServiceProblem(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
 
-    def failed_run(self) -> Trouble | None:
+    def failed_run(self) -> ServiceProblem | None:
         runs = self.service.runs
         if not (is_job(self.service.spec) and runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED):
             return None
@@ -126,7 +126,7 @@ class ServiceHealth:
             max(failed, key=age_key, default=None),
         )
 
-    def stuck_rollout(self) -> Trouble | None:
+    def stuck_rollout(self) -> ServiceProblem | None:
         """Reports a failed or stalled rollout, but not one that waits for an operator or a configured delay."""
         service, rollout = self.service, self.service.rollout
         if rollout.generation != service.generation or service.removing:
@@ -142,15 +142,15 @@ class ServiceHealth:
         moved_unix_ms = max(
             rollout.started_unix_ms, 0, *(each.meta.created_unix_ms for each in new if not each.attempt)
         )
-        limit_ms = ROLLOUT_STILL_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
+        limit_ms = ROLLOUT_STALLED_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
         if self.now_unix_ms - moved_unix_ms < limit_ms:
             return None
-        why = rollout.message or several(sorted(set(map(_why_unready, self.unready))))
+        why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
         words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
         return self._trouble(words.removesuffix(": "), advice, task)
 
-    def _trouble(self, message: str, advice: str, task: objects.Task | None) -> Trouble:
-        return Trouble(message, advice_on(self.service, advice.format(name=self.name)), task)
+    def _trouble(self, message: str, advice: str, task: objects.Task | None) -> ServiceProblem:
+        return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task)
 
 
 def start_period_ms(spec: objects.ServiceSpec) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from daemon.monitoring.doctor.findings.builders import error, note, several, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
 from daemon.monitoring.doctor.findings.cluster import CLUSTER
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
@@ -65,7 +65,7 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
         yield warning(CHECK, words, path_advice(own, far[0], facts.relay))
     kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
     if paths := [_format_kind(facts, nodes) for nodes in kinds if nodes]:
-        yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {several(paths)}")
+        yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {format_list(paths)}")
 
 
 def _voters_first(node: objects.Node) -> tuple[bool, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.monitoring.doctor.findings.builders import several, shown_note
+from daemon.monitoring.doctor.findings.builders import format_list, shown_note
 from daemon.state import unused_data
 from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Volume
@@ -24,7 +24,7 @@ def unused_findings(store: Store) -> Iterator[Finding]:
     for host, names in folders.items():
         finding = shown_note(
             "volumes",
-            f"data of volumes that the cluster does not have lie unused: {several(names)}",
+            f"data of volumes that the cluster does not have lie unused: {format_list(names)}",
             f"to use them, deploy their app, and run `fairway volume adopt APP/VOLUME {host}`",
         )
         finding.where = host

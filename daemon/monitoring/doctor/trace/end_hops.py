@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from daemon.monitoring.doctor.findings.builders import several
+from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.trace.ends import NAME, OUTSIDE, SERVICE, Source, Target
 from daemon.monitoring.doctor.trace.isolation import Verdict
-from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, format_filters, milliseconds
+from daemon.monitoring.doctor.trace.walk import REPAIRED, HopRecorder, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd
 from proto.rules.addresses import place_text
@@ -15,7 +15,7 @@ from proto.rules.addresses import place_text
 _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
 
-def source(walk: Walk, where: str, end: Source, here: PathObservation) -> None:
+def source(walk: HopRecorder, where: str, end: Source, here: PathObservation) -> None:
     """Checks the task or host that the packet leaves from."""
     if end.task is None:
         walk.ok("source", where, f"the host itself, with {end.address}")
@@ -23,12 +23,12 @@ def source(walk: Walk, where: str, end: Source, here: PathObservation) -> None:
         _end(walk, "source", where, end.task, here.task)
 
 
-def interface(walk: Walk, where: str, task: objects.Task, there: PathObservation) -> None:
+def interface(walk: HopRecorder, where: str, task: objects.Task, there: PathObservation) -> None:
     """Checks the interface of the destination task."""
     _end(walk, "interface", where, task, there.task)
 
 
-def _end(walk: Walk, hop: str, where: str, task: objects.Task, end: TaskEnd) -> None:
+def _end(walk: HopRecorder, hop: str, where: str, task: objects.Task, end: TaskEnd) -> None:
     name = task.meta.name
     problem = ""
     if not end.known:
@@ -59,7 +59,7 @@ def _end(walk: Walk, hop: str, where: str, task: objects.Task, end: TaskEnd) -> 
         walk.ok(hop, where, f"{name} has {end.address} on {end.interface}")
 
 
-def name(walk: Walk, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
+def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
     """Compares the answer of the source host's name server with the cluster state."""
     answer, asked = here.name, target.name
     found = ", ".join(answer.addresses)
@@ -90,7 +90,7 @@ def name(walk: Walk, where: str, target: Target, here: PathObservation, policy: 
         walk.ok("name", where, f"{asked} is {found}")
 
 
-def _no_address(walk: Walk, where: str, target: Target, code: str, policy: Verdict) -> None:
+def _no_address(walk: HopRecorder, where: str, target: Target, code: str, policy: Verdict) -> None:
     if target.kind != NAME and not policy.allowed:
         walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.words}", policy.advice)
     elif target.kind == SERVICE and not target.backends:
@@ -112,14 +112,14 @@ def _no_address(walk: Walk, where: str, target: Target, code: str, policy: Verdi
         )
 
 
-def balancer(walk: Walk, where: str, target: Target, here: PathObservation) -> None:
+def balancer(walk: HopRecorder, where: str, target: Target, here: PathObservation) -> None:
     """Checks load balancing from a service's address to its tasks."""
     if not target.backends:
         walk.fail("balancer", where, f"no task of {target.label} is ready: {_unready(target)}", _unready_advice(target))
         return
-    places = several([f"{task.meta.name} at {task.address}" for task in target.backends])
+    places = format_list([f"{task.meta.name} at {task.address}" for task in target.backends])
     if here.vip_differences and target.service is not None and target.service.vip:
-        walk.fail("balancer", where, several(here.vip_differences), f"{REPAIRED}: `nft list table inet fairway_fw`")
+        walk.fail("balancer", where, format_list(here.vip_differences), f"{REPAIRED}: `nft list table inet fairway_fw`")
     elif target.service is not None and not target.service.vip:
         walk.ok("balancer", where, f"{target.label} has no address of its own; its tasks: {places}")
     else:
@@ -143,14 +143,14 @@ def _unready(target: Target) -> str:
         elif task.status.state == objects.TASK_STATE_RUNNING:
             state = "runs, and does not listen on every port that it declares"
         words.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
-    return several(words)
+    return format_list(words)
 
 
 def _unready_advice(target: Target) -> str:
     return f"`fairway ps {target.label}` and `fairway logs {target.label}` say why"
 
 
-def policy(walk: Walk, where: str, verdict: Verdict) -> None:
+def policy(walk: HopRecorder, where: str, verdict: Verdict) -> None:
     """Records whether policy allows the packets."""
     if verdict.allowed:
         walk.ok("policy", where, verdict.words)
@@ -158,7 +158,7 @@ def policy(walk: Walk, where: str, verdict: Verdict) -> None:
         walk.fail("policy", where, verdict.words, verdict.advice)
 
 
-def process(walk: Walk, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:
+def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:
     """Checks that a process in the task listens on the target address and port."""
     if not target.port:
         walk.skip("process", where, "no port is known: write TARGET:PORT")
@@ -178,7 +178,7 @@ def process(walk: Walk, where: str, target: Target, task: objects.Task, there: P
             "let the program listen on 0.0.0.0 (all addresses) instead of its loopback",
         )
     else:
-        others = several(sorted({each.rpartition(":")[2] for each in there.task.listeners}, key=int))
+        others = format_list(sorted({each.rpartition(":")[2] for each in there.task.listeners}, key=int))
         walk.fail(
             "process",
             where,
@@ -188,7 +188,9 @@ def process(walk: Walk, where: str, target: Target, task: objects.Task, there: P
         )
 
 
-def connection(walk: Walk, where: str, target: Target, here: PathObservation, filters_there: Collection[str]) -> None:
+def connection(
+    walk: HopRecorder, where: str, target: Target, here: PathObservation, filters_there: Collection[str]
+) -> None:
     """Records the results of real connection attempts, which catch what the other hops do not check."""
     for result in here.connects:
         place = place_text(result.address, result.port)

@@ -21,7 +21,7 @@ from raft.store import Store
 from raft.view import whole
 
 BACKENDS_MAX = 4  # are traced; the rest behave alike
-SERVICE, TASK, HOST, OUTSIDE, NOBODY, NAME = "service", "task", "host", "outside", "nobody", "name"
+SERVICE, TASK, HOST, OUTSIDE, UNASSIGNED, NAME = "service", "task", "host", "outside", "nobody", "name"
 
 
 @dataclass(frozen=True)
@@ -131,7 +131,10 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
             ours = str(ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF))
             found = _by_address(store, ours, port, protocol, here)
             return replace(
-                found, label=address if found.kind == NOBODY else found.label, addresses=(address,), ipv6_prefix=prefix
+                found,
+                label=address if found.kind == UNASSIGNED else found.label,
+                addresses=(address,),
+                ipv6_prefix=prefix,
             )
     for service in store.table(objects.Service):
         if service.vip == address:
@@ -145,7 +148,7 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
     for cluster in store.table(objects.Cluster):
         for pool in (cluster.network.host_pool, cluster.network.vip_pool):
             if pool and parsed.version == 4 and parsed in parse_network(pool):
-                return Target(NOBODY, address, "", (address,), port, protocol)
+                return Target(UNASSIGNED, address, "", (address,), port, protocol)
     return Target(OUTSIDE, address, "", (address,), port, protocol)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 from dataclasses import replace
 
-from daemon.monitoring.doctor.trace.ends import HOST, NOBODY, OUTSIDE, Source, Target, find_target
+from daemon.monitoring.doctor.trace.ends import HOST, OUTSIDE, UNASSIGNED, Source, Target, find_target
 from daemon.network.policies.evaluation import hidden_address
 from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import isolated_tenants
@@ -26,9 +26,9 @@ def checked_target(store: Store, source: Source, target: Target, sees_hosts: boo
     """Returns the target to trace. Raises Refused, before any packet is sent, if the caller may not probe it."""
     if target.kind in (HOST, OUTSIDE) and not sees_hosts:
         raise Refused(f"a trace to a host or an external address {_NEEDS_CLUSTER}", Kind.DENIED)
-    if target.kind == NOBODY:
+    if target.kind == UNASSIGNED:
         address = target.addresses[0]
-        if not sees_hosts or find_target(whole(store), address, source, 0, target.protocol).kind != NOBODY:
+        if not sees_hosts or find_target(whole(store), address, source, 0, target.protocol).kind != UNASSIGNED:
             raise hidden_address(address)
     if source.task is None and target.service is not None and target.service.meta.tenant in isolated_tenants(store):
         return replace(target, name="")  # hosts do not know it by the name that was typed

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from daemon.monitoring.doctor.findings.builders import several
+from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.findings.sites import format_path, path_advice
 from daemon.monitoring.doctor.trace.ends import Source, Target
-from daemon.monitoring.doctor.trace.walk import REPAIRED, Walk, format_filters, milliseconds
+from daemon.monitoring.doctor.trace.walk import REPAIRED, HopRecorder, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
@@ -14,11 +14,13 @@ from proto.rules.paths import zone_of
 _OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
 
 
-def kernel(walk: Walk, where: str, seen: PathObservation) -> None:
+def kernel(walk: HopRecorder, where: str, seen: PathObservation) -> None:
     """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
     broken = seen.broken_rules or [each for each in seen.differences if each.startswith(_OLD_BROKEN)]
     if broken:
-        walk.fail("rules", where, f"the kernel's packet rules are not as they should be: {several(broken)}", REPAIRED)
+        walk.fail(
+            "rules", where, f"the kernel's packet rules are not as they should be: {format_list(broken)}", REPAIRED
+        )
     if seen.conntrack_full:
         walk.fail(
             "connections",
@@ -30,12 +32,13 @@ def kernel(walk: Walk, where: str, seen: PathObservation) -> None:
         walk.note(
             "repairs",
             where,
-            f"{len(seen.recent_drift)} differences were repaired within the last minute: {several(seen.recent_drift)}",
+            f"{len(seen.recent_drift)} differences were repaired within the last minute: "
+            f"{format_list(seen.recent_drift)}",
             "find who changes the kernel's objects (a firewall's reload, a network manager, a script)",
         )
 
 
-def way_out(walk: Walk, where: str, target: Target, here: PathObservation) -> None:
+def egress(walk: HopRecorder, where: str, target: Target, here: PathObservation) -> None:
     """Checks the route to an address outside the cluster."""
     if not here.forwarding:
         _no_forwarding(walk, where)
@@ -51,7 +54,7 @@ def way_out(walk: Walk, where: str, target: Target, here: PathObservation) -> No
 
 
 def route(
-    walk: Walk,
+    walk: HopRecorder,
     where: str,
     target: Target,
     end: Source,
@@ -88,7 +91,7 @@ def route(
     )
 
 
-def _no_forwarding(walk: Walk, where: str) -> None:
+def _no_forwarding(walk: HopRecorder, where: str) -> None:
     walk.fail(
         "forwarding",
         where,
@@ -97,7 +100,7 @@ def _no_forwarding(walk: Walk, where: str) -> None:
     )
 
 
-def tunnel(walk: Walk, where: str, node: objects.Node, here: PathObservation) -> None:
+def tunnel(walk: HopRecorder, where: str, node: objects.Node, here: PathObservation) -> None:
     """Checks the VXLAN device and its entries for the other host."""
     device = here.tunnel.device
     if not here.tunnel.there or not here.tunnel.up:
@@ -130,7 +133,7 @@ def _entries(found: PeerObservation, node: objects.Node) -> str:
     return ""
 
 
-def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) -> None:
+def underlay(walk: HopRecorder, where: str, node: objects.Node, here: PathObservation) -> None:
     """Checks that the other host's fairwayd answers a small UDP packet on the underlay."""
     found = _peer_of(here, node.meta.id)
     if found is None:
@@ -152,7 +155,9 @@ def underlay(walk: Walk, where: str, node: objects.Node, here: PathObservation) 
         )
 
 
-def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation) -> None:
+def sites(
+    walk: HopRecorder, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation
+) -> None:
     """Does the check of `underlay` for a host in another site."""
     found, where = _peer_of(here, node.meta.id), own.meta.name
     who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", format_path(own, node, relay)
@@ -167,7 +172,12 @@ def sites(walk: Walk, own: objects.Node, node: objects.Node, relay: objects.Node
 
 
 def overlay(
-    walk: Walk, where: str, node: objects.Node, here: PathObservation, there: PathObservation | str, tunnel_ports: str
+    walk: HopRecorder,
+    where: str,
+    node: objects.Node,
+    here: PathObservation,
+    there: PathObservation | str,
+    tunnel_ports: str,
 ) -> None:
     """Checks that small and full-size VXLAN packets get through. `tunnel_ports` names the UDP ports, for advice."""
     found = _peer_of(here, node.meta.id)
@@ -202,7 +212,7 @@ def overlay(
         )
 
 
-def peer(walk: Walk, node: objects.Node, there: PathObservation | str, back: objects.Node) -> None:
+def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, back: objects.Node) -> None:
     """Checks the other host and its return path."""
     where = node.meta.name
     if isinstance(there, str):

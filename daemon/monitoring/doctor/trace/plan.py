@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from daemon.monitoring.doctor.trace import end_hops as hops
 from daemon.monitoring.doctor.trace import path_hops as path
-from daemon.monitoring.doctor.trace.ends import HOST, NAME, NOBODY, OUTSIDE, SERVICE, Source, Target
+from daemon.monitoring.doctor.trace.ends import HOST, NAME, OUTSIDE, SERVICE, UNASSIGNED, Source, Target
 from daemon.monitoring.doctor.trace.isolation import Verdict
-from daemon.monitoring.doctor.trace.walk import Walk
+from daemon.monitoring.doctor.trace.walk import HopRecorder
 from daemon.state.endpoints import ALL, ENDPOINTS_LABEL
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import HOP_OUTCOME_FAILED, HOP_OUTCOME_NOTE, PathObservation, TracePathReply
@@ -33,7 +33,7 @@ class Evidence:
 
 def trace(evidence: Evidence) -> TracePathReply:
     """Returns every hop, whether the target is reached, and a one-sentence verdict."""
-    walk = Walk()
+    walk = HopRecorder()
     _walk(evidence, walk)
     reply = TracePathReply(hops=walk.hops)
     failed = next((hop for hop in walk.hops if hop.outcome == HOP_OUTCOME_FAILED), None)
@@ -61,7 +61,7 @@ def _label(target: Target) -> str:
     return f"{target.label}:{target.port}" if target.port else target.label
 
 
-def _walk(evidence: Evidence, walk: Walk) -> None:
+def _walk(evidence: Evidence, walk: HopRecorder) -> None:
     source, target, here = evidence.source, evidence.target, evidence.here
     name = source.node.meta.name
     if isinstance(here, str):
@@ -72,7 +72,7 @@ def _walk(evidence: Evidence, walk: Walk) -> None:
         hops.name(walk, name, target, here, evidence.policy)
     if target.kind == NAME or not (target.addresses or target.backends or target.kind == SERVICE):
         return
-    if target.kind == NOBODY:
+    if target.kind == UNASSIGNED:
         walk.fail(
             "address",
             name,
@@ -85,7 +85,7 @@ def _walk(evidence: Evidence, walk: Walk) -> None:
     hops.policy(walk, name, evidence.policy)
     path.kernel(walk, name, here)
     if target.kind == OUTSIDE:
-        path.way_out(walk, name, target, here)
+        path.egress(walk, name, target, here)
     elif target.kind == HOST:
         _to_host(evidence, walk, here)
     for task in target.backends:
@@ -93,7 +93,7 @@ def _walk(evidence: Evidence, walk: Walk) -> None:
     hops.connection(walk, name, target, here, _filters_there(evidence))
 
 
-def _to_host(evidence: Evidence, walk: Walk, here: PathObservation) -> None:
+def _to_host(evidence: Evidence, walk: HopRecorder, here: PathObservation) -> None:
     node = evidence.target.node
     assert node is not None
     if node.meta.id == evidence.source.node.meta.id:
@@ -110,7 +110,7 @@ def _to_host(evidence: Evidence, walk: Walk, here: PathObservation) -> None:
     path.peer(walk, node, there, evidence.source.node)
 
 
-def _to_task(evidence: Evidence, walk: Walk, here: PathObservation, task: objects.Task) -> None:
+def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task: objects.Task) -> None:
     source, node = evidence.source, evidence.nodes.get(task.node_id)
     if node is None:
         walk.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
@@ -133,7 +133,7 @@ def _to_task(evidence: Evidence, walk: Walk, here: PathObservation, task: object
 
 
 def _between(
-    evidence: Evidence, walk: Walk, node: objects.Node, here: PathObservation, there: PathObservation | str
+    evidence: Evidence, walk: HopRecorder, node: objects.Node, here: PathObservation, there: PathObservation | str
 ) -> None:
     own, sites = evidence.source.node, evidence.sites
     path.tunnel(walk, own.meta.name, node, here)

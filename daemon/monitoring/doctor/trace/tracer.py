@@ -37,7 +37,7 @@ OBSERVE_S_MAX = 8.0
 CONNECTS_MAX = 4
 
 
-class Tracing:
+class PathTracer:
     """Runs traces on any voter, with or without a majority, using that voter's copy of the state."""
 
     def __init__(self, context: VoterContext, own: DoctorAgent, sees_hosts: bool) -> None:
@@ -60,7 +60,7 @@ class Tracing:
         target = checked_target(store, source, target, self._sees_hosts)
         here: doctor.PathObservation | str = ""
         if target.kind == NAME:
-            here = await self._observe(source.node, self._question(source, target))
+            here = await self._observe(source.node, self._source_request(source, target))
             if not isinstance(here, str):
                 target = checked_target(
                     store, source, resolved(store, source, target, here.name.addresses), self._sees_hosts
@@ -71,7 +71,7 @@ class Tracing:
         async with trio.open_nursery() as nursery:
             if target.kind != NAME:
                 nursery.start_soon(self._observe_local, source, target, seen)
-            questions = self._questions_there(store, source, target)
+            questions = self._target_requests(store, source, target)
             await ask_each(questions, lambda question: self._observe_remote(*question, there))
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
@@ -80,14 +80,14 @@ class Tracing:
         return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites))
 
     async def _observe_local(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
-        seen.append(await self._observe(source.node, self._question(source, target)))
+        seen.append(await self._observe(source.node, self._source_request(source, target)))
 
     async def _observe_remote(
         self, node: objects.Node, question: doctor.ObservePathRequest, there: dict[str, doctor.PathObservation | str]
     ) -> None:
         there[question.task_id or node.meta.id] = await self._observe(node, question)
 
-    def _question(self, source: Source, target: Target) -> doctor.ObservePathRequest:
+    def _source_request(self, source: Source, target: Target) -> doctor.ObservePathRequest:
         """Builds the observation request for the source's host."""
         question = doctor.ObservePathRequest(
             task_id=source.task.meta.id if source.task is not None else "",
@@ -109,7 +109,7 @@ class Tracing:
                 question.connects.add(address=address, port=target.port)
         return question
 
-    def _questions_there(
+    def _target_requests(
         self, store: Store, source: Source, target: Target
     ) -> list[tuple[objects.Node, doctor.ObservePathRequest]]:
         """Builds the observation requests for the destination hosts."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from daemon.monitoring.doctor.findings.builders import several
+from daemon.monitoring.doctor.findings.builders import format_list
 from proto.doctor_pb2 import (
     HOP_OUTCOME_FAILED,
     HOP_OUTCOME_NOTE,
@@ -16,7 +16,7 @@ from proto.doctor_pb2 import (
 REPAIRED = "fairwayd repairs it within seconds; find who changes it"
 
 
-class Walk:
+class HopRecorder:
     """Collects hops."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Walk:
 
 
 def format_filters(filters: Collection[str]) -> str:
-    return f"; packet filters of other programs that may drop it: {several(list(filters))}" if filters else ""
+    return f"; packet filters of other programs that may drop it: {format_list(list(filters))}" if filters else ""
 
 
 def milliseconds(seconds: float) -> str:

@@ -40,7 +40,7 @@ class Hook:
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records, one RRSet per type. Deletions come last."""
-        (rrsets, label), ttl_s = self._place(name), max(ttl_s, TTL_S_MIN)
+        (rrsets, label), ttl_s = self._locate(name), max(ttl_s, TTL_S_MIN)
         for kind, values in sorted(records.items(), key=lambda each: not each[1]):
             path = f"{rrsets}/{label}/{kind}"
             old = self._rrset(path)
@@ -57,7 +57,7 @@ class Hook:
                     self._act("POST", f"{path}/actions/change_ttl", {"ttl": ttl_s})
 
     def texts(self, name: str) -> list[str]:
-        rrsets, label = self._place(name)
+        rrsets, label = self._locate(name)
         found = self._rrset(f"{rrsets}/{label}/TXT")
         return _values(found) if found is not None else []
 
@@ -69,7 +69,7 @@ class Hook:
             raise Failure(f"no server is named {host}, and {len(found)} have the address {host_address}")
         return int(found[0])
 
-    def _place(self, name: str) -> tuple[str, str]:
+    def _locate(self, name: str) -> tuple[str, str]:
         """Returns the API path of the zone's RRSets, and the name relative to that zone."""
         for zone in possible_zones(name):
             for found in self._api.get("/zones", name=zone)["zones"]:

@@ -22,7 +22,7 @@ from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
 
 from daemon.network.addresses.hooks.runner import HookFailed, run_program
-from daemon.network.ingress.certificates.order_shares import Limited
+from daemon.network.ingress.certificates.order_shares import RateLimited
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.keys import load_private_key, new_private_key, private_key_pem
 from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
@@ -103,7 +103,7 @@ def order(
         return server.finalize_order(placed, _deadline()).fullchain_pem.encode(), key
 
 
-def advice(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
+def renewal_info(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
     """Returns when to renew (None if the server does not say) and when to ask again, in Unix ms. Raises Refused."""
     with _connected(issuer, None) as (server, _):
         renew, again = server.renewal_time(chain_pem.encode())
@@ -199,7 +199,7 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
             cause = error.error if isinstance(error, errors.IssuanceError) else error
             problem = f"{issuer.directory}: {str(cause) or type(cause).__name__}"
             if wait_ms := network.wait_ms():
-                raise Limited(problem, wait_ms) from error
+                raise RateLimited(problem, wait_ms) from error
             raise Refused(problem, Kind.UNAVAILABLE) from error
 
 

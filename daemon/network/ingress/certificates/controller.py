@@ -15,7 +15,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import PAUSE_S_MIN, Loop, changes_to
 from daemon.network.ingress.certificates import plan
 from daemon.network.ingress.certificates.issuing import server_certificate
-from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, Limited, OrderShares
+from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, OrderScheduler, RateLimited
 from daemon.network.ingress.certificates.route_ca import open_route_ca
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
@@ -34,7 +34,7 @@ from spec.http.routes import CLUSTER_ISSUER
 
 logger = logging.getLogger(__name__)
 
-QUESTIONS_AT_ONCE_MAX = 8
+QUERIES_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
@@ -56,7 +56,7 @@ class _Job:
 
 
 @dataclass
-class _UnderWay:
+class _RunningJobs:
     """Tracks the running orders and renewal-time queries by certificate id."""
 
     orders: dict[str, _Job] = field(default_factory=dict)
@@ -81,7 +81,7 @@ class _UnderWay:
 class CertificateController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        self._shares = OrderShares()
+        self._shares = OrderScheduler()
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
 
@@ -117,7 +117,7 @@ class CertificateController:
         if not own and is_rehearsal(self._context.store):
             await self._context.leading().writer.commit(plan.plan_held)
             return
-        work = _UnderWay()
+        work = _RunningJobs()
         async with trio.open_nursery() as nursery:
             self._start_due(own, work, nursery)
             if work.orders or work.questions:
@@ -130,13 +130,13 @@ class CertificateController:
                 self._start_due(own, work, nursery)
             nursery.cancel_scope.cancel()
 
-    async def _watch(self, work: _UnderWay) -> None:
+    async def _watch(self, work: _RunningJobs) -> None:
         async with self._context.store.watch() as batches:
             async for batch in batches:
                 if batch.resync or _ORDERING(batch):
                     work.changed.set()
 
-    def _start_due(self, own: bool, work: _UnderWay, nursery: trio.Nursery) -> None:
+    def _start_due(self, own: bool, work: _RunningJobs, nursery: trio.Nursery) -> None:
         store, now, due = self._context.store, clock.unix_ms(), []
         issuers = {each.meta.name: each for each in store.table(Issuer)}
         key_epoch, ca_id = cluster_of(store).route_key_epoch, route_ca_id(store)
@@ -150,7 +150,7 @@ class CertificateController:
                     order.scope.cancel()
             elif plan.is_due(each, issuer, now, key_epoch, ca_id):
                 due.append(each)
-            elif not own and len(work.questions) < QUESTIONS_AT_ONCE_MAX and self._is_to_ask(each, work):
+            elif not own and len(work.questions) < QUERIES_AT_ONCE_MAX and self._needs_renewal_info(each, work):
                 work.questions[key] = job = _Job(each, issuer)
                 nursery.start_soon(work.run, work.questions, job, self._ask)
         running = [each.certificate for each in work.orders.values()]
@@ -158,7 +158,7 @@ class CertificateController:
             work.orders[each.meta.id] = job = _Job(each, issuers.get(each.issuer))
             nursery.start_soon(work.run, work.orders, job, self._order)
 
-    def _is_to_ask(self, certificate: Certificate, work: _UnderWay) -> bool:
+    def _needs_renewal_info(self, certificate: Certificate, work: _RunningJobs) -> bool:
         asked = certificate.meta.id in self._advice_unix_ms or certificate.meta.id in work.questions
         return bool(certificate.chain_pem) and not certificate.failures and not asked
 
@@ -188,7 +188,7 @@ class CertificateController:
                 authority = open_route_ca(self._context.store, identity, host)
                 chain, key = server_certificate(authority, host, clock.unix_ms())
             else:
-                asked = _present(issuer, certificate.issuer)
+                asked = _require_issuer(issuer, certificate.issuer)
                 keys = await self._account_key(asked), opened_field(identity, asked, "sealed_eab_key")
                 replaces = certificate.chain_pem if certificate.issued_by == origin else ""
                 chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces))
@@ -204,14 +204,14 @@ class CertificateController:
 
         def advised(latest: Certificate) -> None:
             if latest.meta.version == certificate.meta.version:  # else an order changed it during the query
-                plan.note_advice(latest, renew, problem, now)
+                plan.record_renewal_info(latest, renew, problem, now)
 
         try:
-            asked = _present(issuer, certificate.issuer)
+            asked = _require_issuer(issuer, certificate.issuer)
             renew, again = await self._with_acme(lambda acme: acme.advice(asked, certificate.chain_pem))
         except Exception as error:
             problem, wait_ms = _problem_of(error)
-        now, half = clock.unix_ms(), plan.moment_of(certificate, 0.5)
+        now, half = clock.unix_ms(), plan.lifetime_unix_ms(certificate, 0.5)
         again = min(again, now + ADVICE_MS_MAX, half if half > now else again)
         self._advice_unix_ms[certificate.meta.id] = max(again, now + ADVICE_MS_MIN, now + wait_ms)
         await self._change(certificate, advised)
@@ -231,7 +231,7 @@ class CertificateController:
                 seal_fields(self._context.identity, latest)
 
         await self._change(issuer, give_key)
-        stored = _present(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
+        stored = _require_issuer(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
         return opened_field(self._context.identity, stored, "sealed_account_key")
 
     async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
@@ -253,7 +253,7 @@ class CertificateController:
         return (await self._context.leading().writer.commit_with_revision(changed))[1]
 
 
-def _present(issuer: Issuer | None, name: str) -> Issuer:
+def _require_issuer(issuer: Issuer | None, name: str) -> Issuer:
     if issuer is None:
         raise Refused(f"issuer {name} was removed", Kind.NOT_FOUND)
     return issuer
@@ -262,4 +262,4 @@ def _present(issuer: Issuer | None, name: str) -> Issuer:
 def _problem_of(error: Exception) -> tuple[str, int]:
     """Returns the error's message, and the milliseconds that the server asks to wait before a retry."""
     problem = error.message if isinstance(error, Refused) else f"unexpected {type(error).__name__}"
-    return problem, error.wait_ms if isinstance(error, Limited) else 0
+    return problem, error.wait_ms if isinstance(error, RateLimited) else 0

@@ -16,7 +16,7 @@ IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wai
 SHARED_MAX, AT_ONCE_MAX = 32, 64  # concurrent orders in total; the difference is reserved for idle lanes
 
 
-class Limited(Refused):
+class RateLimited(Refused):
     """Reports that an ACME server has refused a request with Retry-After."""
 
     def __init__(self, message: str, wait_ms: int) -> None:
@@ -24,7 +24,7 @@ class Limited(Refused):
         self.wait_ms = wait_ms
 
 
-class OrderShares:
+class OrderScheduler:
     """Shares orders fairly among tenants. The counts are in memory, so they start at zero on a new leader."""
 
     def __init__(self) -> None:

@@ -74,7 +74,7 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
             if own.secret:
                 after.own.CopyFrom(own)
             if tls.issuer != before.issuer:
-                _start_over(after)
+                _reset_renewal(after)
 
 
 def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
@@ -153,7 +153,7 @@ def is_due(
     )
 
 
-def moment_of(certificate: Certificate, share: float) -> int:
+def lifetime_unix_ms(certificate: Certificate, share: float) -> int:
     """Returns the Unix time in ms at which this fraction of the certificate's lifetime has passed."""
     return certificate.not_before_unix_ms + int(
         share * (certificate.not_after_unix_ms - certificate.not_before_unix_ms)
@@ -164,7 +164,7 @@ def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_
     certificate.chain_pem, certificate.issued_by = chain_pem.decode(), issued_by
     validity = validity_unix_ms(x509.load_pem_x509_certificate(chain_pem))
     certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
-    _start_over(certificate)
+    _reset_renewal(certificate)
     _lift_limit(certificate)
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)  # whatever the clocks say
 
@@ -185,16 +185,16 @@ def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> 
     certificate.problem = _shortened(f"limited until {utc_text(until_unix_ms)}: {certificate.problem}")
 
 
-def note_advice(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
+def record_renewal_info(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
     """Records the server's renewal time. A failed query counts as a problem from half of the lifetime on."""
     if renew_unix_ms is not None:
-        certificate.renew_unix_ms = min(renew_unix_ms, moment_of(certificate, 0.9))
-    certificate.problem = _shortened(problem) if now_unix_ms >= moment_of(certificate, 0.5) else ""
+        certificate.renew_unix_ms = min(renew_unix_ms, lifetime_unix_ms(certificate, 0.9))
+    certificate.problem = _shortened(problem) if now_unix_ms >= lifetime_unix_ms(certificate, 0.5) else ""
 
 
-def _start_over(certificate: Certificate) -> None:
+def _reset_renewal(certificate: Certificate) -> None:
     short = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
-    certificate.renew_unix_ms, certificate.failures = moment_of(certificate, 1 / 2 if short else 2 / 3), 0
+    certificate.renew_unix_ms, certificate.failures = lifetime_unix_ms(certificate, 1 / 2 if short else 2 / 3), 0
     certificate.problem = certificate.key_authorization = ""
 
 

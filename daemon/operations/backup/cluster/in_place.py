@@ -20,13 +20,15 @@ from raft.transaction import TransactionBuilder
 
 
 @dataclass(frozen=True)
-class Place:
+class FormerNode:
     """Holds what the backup records about this host."""
 
     permissions: list[Permission]
 
 
-def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, cluster_id: str) -> Place | None:
+def find_former_node(
+    request: control.RestoreRequest, backup: BinaryIO, name: str, cluster_id: str
+) -> FormerNode | None:
     """Returns the backup's record of this host, if any, and adds the host's name and labels to the request.
     `cluster_id` is empty if unknown. Blocking. Raises Refused."""
     request.node_name = request.node_name or name
@@ -45,10 +47,10 @@ def find_place(request: control.RestoreRequest, backup: BinaryIO, name: str, clu
         return None
     request.labels.update({**node.meta.labels, **request.labels})
     permissions = [each for each in cluster_of(store).permissions if each.node_id == node.meta.id]
-    return Place(permissions)
+    return FormerNode(permissions)
 
 
-def return_to(place: Place, store: Store, node_id: str, now_unix_ms: int) -> None:
+def restore_permissions(place: FormerNode, store: Store, node_id: str, now_unix_ms: int) -> None:
     """Gives the node its former permissions in the restored `store`, which is not on disk yet. Raises Refused."""
     cluster = deepcopy(cluster_of(store))
     for permission in map(deepcopy, place.permissions):

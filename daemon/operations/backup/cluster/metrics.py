@@ -15,6 +15,6 @@ def backup_metrics(backups: ScheduledBackups, config: BackupConfig) -> Iterator[
     for name, help, value in (
         ("last_success_timestamp_seconds", "Unix time of this voter's newest scheduled backup; 0: none.", newest_s),
         ("interval_seconds", "Time between two scheduled backups.", config.every_ms / 1000),
-        ("failing", "1 if the last attempt at a scheduled backup failed or hangs.", bool(backups.trouble())),
+        ("failing", "1 if the last attempt at a scheduled backup failed or hangs.", bool(backups.current_problem())),
     ):
         yield family(f"fairway_backup_{name}", help, [Sample({}, value)] if config.folder and value is not None else [])

@@ -73,7 +73,7 @@ class FileArchives:
         """Loads all archives from a backup that has been verified. Raises RuntimeFailure, OSError."""
         await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
         with tempfile.TemporaryDirectory(dir=self._folder, prefix="restore-") as folder:
-            for path in await trio.to_thread.run_sync(_taken_out, backup, Path(folder)):
+            for path in await trio.to_thread.run_sync(_extract_archives, backup, Path(folder)):
                 await self._images.load_archive(path)
         self._agent.changed()
 
@@ -88,7 +88,7 @@ def pieces_of(archives: Mapping[str, Path]) -> Iterator[tuple[str, bytes]]:
                 first = ""
 
 
-def _taken_out(backup: BinaryIO, folder: Path) -> list[Path]:
+def _extract_archives(backup: BinaryIO, folder: Path) -> list[Path]:
     backup.seek(0)
     paths: list[Path] = []
     with contextlib.ExitStack() as stack:

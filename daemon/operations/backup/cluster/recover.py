@@ -37,7 +37,7 @@ class Survivor:
     kept: Path  # where the state as it was is copied to
     now_unix_ms: int
 
-    def go_on_alone(self, last_index: int) -> None:
+    def become_sole_voter(self, last_index: int) -> None:
         """Copies the old state, then makes this member the only voter. `last_index` is that of the confirmed plan.
 
         Raises Refused if the log has grown since the plan was made; also MemberFault, OSError.
@@ -74,7 +74,7 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     own_id = context.identity.node_id
     heard_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
     if status.damaged and [peer.node_id for peer in stored.membership] == [own_id]:
-        return _plan_of_remains(stored, status.error)
+        return _sole_voter_plan(stored, status.error)
     # A voter with a new log is up, but no part of any majority.
     answers = {node_id: each for node_id, each in answers.items() if not _has_new_log(node_id, each)}
     plan = recover_plan(stored, own_id, answers, heard_ms)
@@ -87,7 +87,7 @@ def _has_new_log(node_id: str, answer: host.RaftMember) -> bool:
     return answer.role == "learner" and (not answer.voters or node_id in answer.voters)
 
 
-def _plan_of_remains(stored: StoredMember, damage: str) -> control.DisasterPlan:
+def _sole_voter_plan(stored: StoredMember, damage: str) -> control.DisasterPlan:
     """Returns the plan for a sole voter that has lost its last writes (raft/progress_mark.py)."""
     return control.DisasterPlan(
         revision=stored.store.revision,

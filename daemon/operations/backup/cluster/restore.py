@@ -26,7 +26,7 @@ from daemon.node.identity.site_key import public_site_key
 from daemon.node.ids import new_id
 from daemon.operations.backup.cluster.recovery_summary import as_restored, restore_plan, with_new_series
 from daemon.operations.backup.cluster.rehearsal import begin_history
-from daemon.operations.backup.cluster.target_access import OF_A_FILE, Origin, host_access, set_access
+from daemon.operations.backup.cluster.target_access import FILE_ORIGIN, Origin, host_access, set_access
 from daemon.operations.join.initialise import first_address, first_node, first_operator
 from daemon.operations.join.plan import host_network
 from daemon.state import site_rules as rules
@@ -86,7 +86,7 @@ def restored(
     now_unix_ms: int,
     tunnel_mac: Callable[[str], str],
     sockets: Sockets,
-    origin: Origin = OF_A_FILE,
+    origin: Origin = FILE_ORIGIN,
 ) -> Restored:
     """Reads and checks the backup, and plans the restore. It writes nothing to disk except this host's own key.
 
@@ -117,13 +117,13 @@ def restored(
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
     node.site_key = public_site_key(key)
-    _take_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
+    _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     sources = [each.meta.id for each in store.table(BackupTarget) if series_of(each) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
-    _return_key(store, cluster_key, now_unix_ms)
-    _doubt_tasks(store, now_unix_ms)
+    _rewrap_cluster_key(store, cluster_key, now_unix_ms)
+    _mark_tasks_unready(store, now_unix_ms)
     for volume in list(store.table(objects.Volume)):
         inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
         doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
@@ -148,7 +148,7 @@ def restored(
     return Restored(config, identity, store, snapshot, reply, now_unix_ms)
 
 
-def _take_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
+def _inherit_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
     """Sets the host's public address and zone. In a stretched cluster it inherits the zone of the node with its name
     and, if it has that node's private address, also the public one, unless the original cluster still needs that."""
     rules.set_public_address(node, public_address)
@@ -190,14 +190,14 @@ def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:
         _apply(store, TransactionBuilder().update(with_new_series(subject, from_target, new_id)), now_unix_ms)
 
 
-def _return_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
+def _rewrap_cluster_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
     """Wraps the backup's cluster key for each voter, which may hold a later key that cannot open this state."""
     for node in [deepcopy(node) for node in store.table(objects.Node) if node.public_key]:
         node.wrapped_cluster_key = wrap(cluster_key, node)
         _apply(store, TransactionBuilder().update(node), now_unix_ms)
 
 
-def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
+def _mark_tasks_unready(store: Store, now_unix_ms: int) -> None:
     """Marks the tasks that were ready in the backup as not ready, until their hosts report again."""
     for task in [task for task in store.table(objects.Task) if task.status.ready]:
         changed = deepcopy(task)

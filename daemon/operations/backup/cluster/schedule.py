@@ -56,7 +56,7 @@ class ScheduledBackups:
         self._archives = archives
         self._now_unix_ms = now_unix_ms
 
-    def trouble(self) -> str:
+    def current_problem(self) -> str:
         """Returns why no backups are being made: an attempt failed, or hangs, as on a network file system."""
         if self._config.folder and clock.monotonic_s() - self._polled_s > STALLED_S:
             return f"the scheduled backup to {self._folder} has not finished for {STALLED_S / 60:.0f} minutes"
@@ -110,7 +110,7 @@ class ScheduledBackups:
         path = self._folder / file_name(cluster_name, now_unix_ms, self._member.store.revision)
         unfinished = path.with_name(f".{path.name}.unfinished")
         try:
-            with await trio.to_thread.run_sync(_created, unfinished) as file:
+            with await trio.to_thread.run_sync(_create_file, unfinished) as file:
                 envelope = Envelope(file, seal, key) if self._config.encrypt else None
                 async with contextlib.aclosing(
                     backup_pieces(self._member, self._identity, self._archives, seal, key, now_unix_ms)
@@ -137,5 +137,5 @@ class ScheduledBackups:
             raise Refused(f"the passphrase file {path}: {error.strerror}", Kind.NOT_POSSIBLE) from error
 
 
-def _created(path: Path) -> BinaryIO:
+def _create_file(path: Path) -> BinaryIO:
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb")

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 SUFFIX = ".fairway-backup"
 SKEW_MS_MAX = 60_000  # between voters that share a folder
 _NAME = re.compile(r"(?P<cluster>.+)-(?P<moment>\d{8}T\d{6})Z-r(?P<revision>\d+)" + re.escape(SUFFIX))
-_MOMENT = "%Y%m%dT%H%M%S"
+_TIME_FORMAT = "%Y%m%dT%H%M%S"
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Step:
 
 def file_name(cluster_name: str, now_unix_ms: int, revision: int) -> str:
     """Returns a name that sorts by time within one cluster: prod-20260131T120000Z-r1234.fairway-backup."""
-    moment = time.strftime(_MOMENT, time.gmtime(now_unix_ms / 1000))
+    moment = time.strftime(_TIME_FORMAT, time.gmtime(now_unix_ms / 1000))
     return f"{cluster_name}-{moment}Z-r{revision}{SUFFIX}"
 
 
@@ -59,7 +59,7 @@ def _made_unix_ms(name: str, cluster_name: str) -> int | None:
     if match is None or match["cluster"] != cluster_name:
         return None
     try:
-        moment = time.strptime(match["moment"], _MOMENT)
+        moment = time.strptime(match["moment"], _TIME_FORMAT)
     except ValueError:
         return None
     return calendar.timegm(moment) * 1000

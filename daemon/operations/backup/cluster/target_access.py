@@ -17,17 +17,17 @@ class Origin(NamedTuple):
     hosts: BackupAccess | None = None  # for the password that was given, which may be newer than the state
 
 
-OF_A_FILE = Origin()
+FILE_ORIGIN = Origin()
 
 
-def own_access(identity: Identity, target: BackupTarget) -> BackupAccess:
+def operator_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     """Returns the target's credentials with the operator's password. Raises Refused."""
     return BackupAccess.FromString(opened_field(identity, target, "sealed_access"))
 
 
 def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     """Returns the credentials that a host gets for a run. Raises Refused."""
-    access = own_access(identity, target)
+    access = operator_access(identity, target)
     access.password, access.key_id = opened_field(identity, target, "sealed_host_password").decode(), target.host_key_id
     return access
 

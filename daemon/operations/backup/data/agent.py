@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.tasks.runner import TaskRunner
 from daemon.agent.volumes.role import Host
-from daemon.agent.volumes.serving import NEWS_S_MAX
+from daemon.agent.volumes.serving import VIEW_LAG_S_MAX
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller
 from daemon.operations.backup.data.concurrency import ConcurrencyLimit
@@ -19,8 +19,8 @@ from daemon.operations.backup.data.create import BackupMaker
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
 from daemon.operations.backup.data.retries import CANCELLED, enter_phase, result_of, retry_while_locked
-from daemon.operations.backup.data.targets import Open
-from daemon.operations.backup.data.work import Work
+from daemon.operations.backup.data.targets import OpenRepository
+from daemon.operations.backup.data.work import BackupContext
 from proto import data_backups_pb2 as messages
 from proto.data_backups_pb2 import BackupAccess, BackupJob, BackupProgress, BackupResult
 from proto.objects_pb2 import Volume
@@ -46,7 +46,7 @@ class _Run:
     known: bool = False  # it has appeared in the host's view
 
 
-async def _reach(repository: Repository, access: BackupAccess) -> None:
+async def _check_reachable(repository: Repository, access: BackupAccess) -> None:
     """Checks that the repository is reachable (a folder without its password). Raises ResticFailure, OSError."""
     await (repository.check_folder() if is_folder(access.repository) else repository.identify())
 
@@ -61,7 +61,7 @@ class BackupAgent:
     restorer: Restorer
     running: Callable[[], Sequence[TaskRunner]]
     settled: Callable[[], bool]
-    open_repository: Open
+    open_repository: OpenRepository
 
     def __post_init__(self) -> None:
         self._runs: dict[str, _Run] = {}
@@ -88,7 +88,7 @@ class BackupAgent:
         self, request: messages.CheckBackupTargetRequest, _caller: Caller
     ) -> messages.CheckBackupTargetReply:
         try:
-            await _reach(self.open_repository(request.access), request.access)
+            await _check_reachable(self.open_repository(request.access), request.access)
         except (ResticFailure, OSError) as error:
             raise Refused(str(error), Kind.NOT_POSSIBLE) from error
         return messages.CheckBackupTargetReply()
@@ -120,8 +120,8 @@ class BackupAgent:
             restores = job.run.HasField("restore")
             async with (self._restores if restores else self._backups).taken(volume.meta.tenant, job.run.target):
                 enter_phase(run.progress, "connecting to the target")
-                await _reach(repository, job.access)  # before any command pauses a task
-                work = Work(deepcopy(job), run.progress, volume, repository, self.running)
+                await _check_reachable(repository, job.access)  # before any command pauses a task
+                work = BackupContext(deepcopy(job), run.progress, volume, repository, self.running)
                 return await (self.restorer.restore if restores else self.maker.back_up)(work)
 
         try:
@@ -134,7 +134,7 @@ class BackupAgent:
 
     async def _volume(self, job: BackupJob) -> Volume:
         """Returns the volume once this host's view has the run, and thus all that was committed with it."""
-        with trio.move_on_after(NEWS_S_MAX * 6):
+        with trio.move_on_after(VIEW_LAG_S_MAX * 6):
             while True:
                 volume = self.host.view.volume(job.volume_id)
                 if volume is not None and volume.backup_status.run.id == job.run.id:

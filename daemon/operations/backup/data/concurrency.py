@@ -10,20 +10,20 @@ import trio
 
 from proto.process.fair_slots import FairSlots
 
-OF_TARGET_MAX = 2  # for each tenant
-OF_TENANT_MAX = 3
-OF_HOST_MAX = 5
+PER_TARGET_MAX = 2  # for each tenant
+PER_TENANT_MAX = 3
+PER_HOST_MAX = 5
 
 
 class ConcurrencyLimit:
     def __init__(self) -> None:
-        self._of_host = FairSlots(OF_HOST_MAX)
+        self._of_host = FairSlots(PER_HOST_MAX)
         self._of_tenants = WeakValueDictionary[str, FairSlots]()
         self._of_targets = WeakValueDictionary[tuple[str, str], trio.CapacityLimiter]()
 
     @contextlib.asynccontextmanager
     async def taken(self, tenant: str, target: str) -> AsyncIterator[None]:
-        of_target = self._of_targets.setdefault((tenant, target), trio.CapacityLimiter(OF_TARGET_MAX))
-        of_tenant = self._of_tenants.setdefault(tenant, FairSlots(OF_TENANT_MAX))
+        of_target = self._of_targets.setdefault((tenant, target), trio.CapacityLimiter(PER_TARGET_MAX))
+        of_tenant = self._of_tenants.setdefault(tenant, FairSlots(PER_TENANT_MAX))
         async with of_target, of_tenant.taken(target), self._of_host.taken(tenant):
             yield

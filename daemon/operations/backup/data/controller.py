@@ -15,7 +15,7 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.node.errors import Refused
-from daemon.operations.backup.cluster.target_access import host_access, own_access
+from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import drills, verification_plan
 from daemon.operations.backup.data import plan as runs_plan
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
@@ -24,7 +24,7 @@ from daemon.operations.backup.data.retries import CANCELLED, result_of, retry_wh
 from daemon.operations.backup.data.stored_state import StateWriter
 from daemon.operations.backup.data.target_locks import TargetLocks
 from daemon.operations.backup.data.target_maintenance import TargetMaintenance
-from daemon.operations.backup.data.targets import Open
+from daemon.operations.backup.data.targets import OpenRepository
 from daemon.state.backups import Subject, find_target, status_of
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
@@ -46,13 +46,13 @@ SILENCE_S_MAX = 300.0  # of a host that is not known to be down
 
 
 class BackupController:
-    def __init__(self, voter: VoterContext, open_repository: Open, state: StateWriter) -> None:
+    def __init__(self, voter: VoterContext, open_repository: OpenRepository, state: StateWriter) -> None:
         self._voter = voter
         self._open = open_repository
         self._state = state
-        self._look = Signal()
+        self._wake = Signal()
         self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
-        self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._look.set)
+        self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._wake.set)
         self.target_maintenance = TargetMaintenance(voter, open_repository, self._locks, self._commit)
         self._boundary = RoundFaultBoundary("backup schedules")
 
@@ -77,7 +77,7 @@ class BackupController:
     async def _schedule(self) -> float | None:
         if not len(self._voter.store.table(BackupTarget)):
             return None
-        self._look.set()
+        self._wake.set()
         wake_unix_ms = await self._commit(_plan_schedules)
         wait_s = POLL_S if wake_unix_ms is None else max(wake_unix_ms - clock.unix_ms(), 0) / 1000
         return wait_s if wait_s < POLL_S else None
@@ -86,7 +86,7 @@ class BackupController:
         self.target_maintenance.begin_term()
         async with trio.open_nursery() as nursery:
             while True:
-                look = self._look.next
+                look = self._wake.next
                 self.target_maintenance.start_due(nursery)
                 for subject in running(self._voter.store):
                     if (run_id := status_of(subject).run.id) not in self._progress:
@@ -110,7 +110,7 @@ class BackupController:
                 await trio.sleep(RETRY_S)
         finally:
             del self._progress[run_id]
-            self._look.set()
+            self._wake.set()
 
     async def _execute(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
         while self._locks.holds_back(run := status_of(subject := self._subject(subject_id, run_id)).run):
@@ -130,7 +130,7 @@ class BackupController:
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
         """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
-        own = own_access(self._voter.identity, target)
+        own = operator_access(self._voter.identity, target)
         repository, labels = self._open(own), labels_of(self._voter.store, target)
         write = partial(self._state.write, repository, own.password, labels, target, progress)
         return await retry_while_locked(repository, progress, write)

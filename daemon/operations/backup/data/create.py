@@ -11,10 +11,10 @@ from pathlib import Path
 import trio
 
 from daemon.agent.volumes.role import Host
-from daemon.agent.volumes.serving import NEWS_S_MAX, VolumeServing
+from daemon.agent.volumes.serving import VIEW_LAG_S_MAX, VolumeServing
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.retries import enter_phase
-from daemon.operations.backup.data.work import DUMP_FILE, Work
+from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from proto.data_backups_pb2 import BackupResult, BackupSnapshot
 from proto.objects_pb2 import Volume
 from proto.process import clock
@@ -30,7 +30,7 @@ from storage.restic.process import ResticFailure, Write, ignore
 from storage.server_folders import server_patterns
 from storage.trees import is_empty
 
-POINT = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
+SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class BackupMaker:
     serving: VolumeServing
     hooks: Hooks
 
-    async def back_up(self, work: Work) -> BackupResult:
+    async def back_up(self, work: BackupContext) -> BackupResult:
         problems: list[str] = []
         dumps = any(each.HasField("dump") for each in work.job.hooks.values())
         try:
@@ -53,7 +53,7 @@ class BackupMaker:
         result.error = "; ".join(filter(None, [result.error, *problems]))
         return result
 
-    async def _dump(self, work: Work, problems: list[str]) -> BackupResult:
+    async def _dump(self, work: BackupContext, problems: list[str]) -> BackupResult:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
         job, hooked = work.job, work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
@@ -80,7 +80,7 @@ class BackupMaker:
                 await self._add_files(work, result, dumping[1].recipe)
         return result
 
-    async def _add_files(self, work: Work, result: BackupResult, recipe: str) -> None:
+    async def _add_files(self, work: BackupContext, result: BackupResult, recipe: str) -> None:
         labels = deepcopy(work.job.labels)
         labels.kind = FILES
         async with self._files(work.volume) as path, contextlib.AsyncExitStack() as stack:
@@ -91,7 +91,7 @@ class BackupMaker:
         result.error, result.added_bytes = files.error, result.added_bytes + files.added_bytes
         result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
 
-    async def _copy(self, work: Work, problems: list[str]) -> BackupResult:
+    async def _copy(self, work: BackupContext, problems: list[str]) -> BackupResult:
         job, volume = work.job, work.volume
         job.labels.link = ""
         enter_phase(work.progress, "preparing")
@@ -119,16 +119,16 @@ class BackupMaker:
     @contextlib.asynccontextmanager
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
         """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
-        role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=POINT)
-        role.pinned.add(POINT)
+        role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=SNAPSHOT_ID)
+        role.pinned.add(SNAPSHOT_ID)
         try:
             async with role.lock:
                 await role.driver.delete_snapshot(point)
-                await role.driver.mark(POINT)
-            yield role.driver.data_at(POINT)
+                await role.driver.mark(SNAPSHOT_ID)
+            yield role.driver.data_at(SNAPSHOT_ID)
         finally:
-            role.pinned.discard(POINT)
-            with trio.move_on_after(NEWS_S_MAX, shield=True), contextlib.suppress(StorageFailure, OSError):
+            role.pinned.discard(SNAPSHOT_ID)
+            with trio.move_on_after(VIEW_LAG_S_MAX, shield=True), contextlib.suppress(StorageFailure, OSError):
                 async with role.lock:
                     await role.driver.delete_snapshot(point)
 
@@ -137,14 +137,14 @@ def _has_snapshots(volume: Volume) -> bool:
     return volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
 
 
-async def _store(work: Work, path: Path, labels: BackupSnapshot, dumped: list[str]) -> BackupResult:
+async def _store(work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str]) -> BackupResult:
     """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
     job, tell = work.job, enter_phase(work.progress, "copying")
     exclude = [*work.excluded(), *dumped]
     return await work.repository.back_up_folder(path, labels, job.time_zone, tell, exclude, job.reread)
 
 
-async def _read_back(work: Work, result: BackupResult) -> None:
+async def _read_back(work: BackupContext, result: BackupResult) -> None:
     """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
     enter_phase(work.progress, "reading the backup back")
     try:

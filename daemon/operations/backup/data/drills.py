@@ -12,7 +12,7 @@ from daemon.state.services import is_job
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volumes import bind
-from daemon.workloads.commands.jobs import once_of, spec_once
+from daemon.workloads.commands.jobs import one_off_service, one_off_spec
 from proto.data_backups_pb2 import BackupResult, BackupRun
 from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Volume
 from proto.rules.cron import parse
@@ -23,7 +23,7 @@ from spec.volumes.storage import IMAGE, full_name
 
 DRILLS_MAX = 2  # concurrent drills started by schedules
 _NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
-_REACHING = (
+_HOST_ACCESS_FIELDS = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
     *("devices", "device_rules", "logging"),
 )
@@ -97,8 +97,8 @@ def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
     bind(draft, scratch, node)
     draft.create(scratch)
     if service is not None:
-        copy = draft.create(once_of(service, draft.new_id()))
-        copy.spec.CopyFrom(_cut_off(store, service, volume, meta.name))
+        copy = draft.create(one_off_service(service, draft.new_id()))
+        copy.spec.CopyFrom(_isolated_spec(store, service, volume, meta.name))
     return run
 
 
@@ -115,14 +115,14 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
     return min(users, key=rank, default=None)
 
 
-def _cut_off(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
+def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
     own, targets = spec_for(service, volume), {each.target for each in mounts_of(store, service, volume)}
-    spec = spec_once(ServiceSpec(resources=own.resources))
+    spec = one_off_spec(ServiceSpec(resources=own.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
     spec.container.CopyFrom(own.container)
-    for name in (*_REACHING, "network_shared", "post_start", "pre_stop"):
+    for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
     for mount in spec.container.mounts:
         if mount.target in targets:

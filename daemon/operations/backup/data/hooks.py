@@ -24,13 +24,13 @@ logger = logging.getLogger(__name__)
 
 BEFORE_S_MAX, AFTER_S_MAX, CHECK_S_MAX = 3600.0, 600.0, 600.0
 DUMP_SILENCE_S_MAX = 1800.0
-_LONGER = "; `timeout` in x-fairway.backup allows more"
+_TIMEOUT_HINT = "; `timeout` in x-fairway.backup allows more"
 POLL_INTERVAL_S = 0.25
-OUTPUT_BYTES_MAX, WORDS_CHARACTERS_MAX = 4096, 200
+OUTPUT_BYTES_MAX, CAUSE_CHARACTERS_MAX = 4096, 200
 LOG_LINES_MAX = 20
 _ERROR = re.compile(r"\b(error|fatal)\b", re.IGNORECASE)
 
-Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
+TaskHooks = tuple[str, BackupHooks]  # the id of a task, and its service's commands
 
 
 class Hooks:
@@ -44,7 +44,7 @@ class Hooks:
         self._busy: dict[str, trio.Event] = {}  # by task id
 
     @contextlib.asynccontextmanager
-    async def around(self, tasks: Sequence[Hooked], problems: list[str]) -> AsyncIterator[None]:
+    async def around(self, tasks: Sequence[TaskHooks], problems: list[str]) -> AsyncIterator[None]:
         """Runs the `before` and `after` hooks around the block, and appends failures of `after` to `problems`."""
         async with contextlib.AsyncExitStack() as stack:
             for task_id, hooks in sorted(tasks, key=lambda each: each[0]):
@@ -72,7 +72,9 @@ class Hooks:
                 self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
                 (self._folder / task_id).write_bytes(hooks.after.SerializeToString())
             if hooks.HasField("before"):
-                await self._within(hooks.timeout_ms / 1000 or BEFORE_S_MAX, "before", task_id, hooks.before, _LONGER)
+                await self._run_with_timeout(
+                    hooks.timeout_ms / 1000 or BEFORE_S_MAX, "before", task_id, hooks.before, _TIMEOUT_HINT
+                )
             yield
         finally:
             self._nursery.start_soon(finish)
@@ -82,7 +84,7 @@ class Hooks:
     async def _after(self, task_id: str, hook: Hook) -> str:
         problem = ""
         try:
-            await self._within(AFTER_S_MAX, "after", task_id, hook)
+            await self._run_with_timeout(AFTER_S_MAX, "after", task_id, hook)
         except StorageFailure as error:
             problem = str(error)
         (self._folder / task_id).unlink(missing_ok=True)
@@ -97,7 +99,9 @@ class Hooks:
             if problem := await self._after(path.name, Hook.FromString(path.read_bytes())):
                 logger.warning("task %s, after an interrupted backup: %s", path.name, problem)
 
-    async def _within(self, seconds_max: float, name: str, task_id: str, hook: Hook, advice: str = "") -> None:
+    async def _run_with_timeout(
+        self, seconds_max: float, name: str, task_id: str, hook: Hook, advice: str = ""
+    ) -> None:
         with trio.move_on_after(seconds_max):
             await self._run(name, task_id, hook)
             return
@@ -106,9 +110,11 @@ class Hooks:
     async def check(self, task_id: str, hooks: BackupHooks, drill: bool) -> None:
         """Runs the check hooks in a task that has started on restored data."""
         if hooks.HasField("ready"):
-            await self._within(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
+            await self._run_with_timeout(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
         if drill and hooks.HasField("check"):
-            await self._within(hooks.timeout_ms / 1000 or CHECK_S_MAX, "check", task_id, hooks.check, _LONGER)
+            await self._run_with_timeout(
+                hooks.timeout_ms / 1000 or CHECK_S_MAX, "check", task_id, hooks.check, _TIMEOUT_HINT
+            )
 
     async def cause_in_log(self, task_id: str) -> str:
         """Returns the log line that best explains why a task ended, or "" if its log cannot be read."""
@@ -129,7 +135,7 @@ class Hooks:
         with trio.move_on_after(silence_s) as silence:
             await self._run("dump", task_id, hooks.dump, timed)
             return
-        raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_LONGER}")
+        raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_TIMEOUT_HINT}")
 
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> None:
         """Streams `feed` to the load command. Time spent waiting for `feed` does not count against the timeout."""
@@ -147,7 +153,7 @@ class Hooks:
         with trio.CancelScope() as stall:
             await self._run("load", task_id, hooks.load, feed=timed_feed)
             return
-        raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_LONGER}")
+        raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
 
     async def _run(
         self, name: str, task_id: str, hook: Hook, write: Write | None = None, feed: Feed | None = None
@@ -215,4 +221,4 @@ def _cause(output: bytes) -> str:
     """Returns the first line that mentions an error, or else the last. Database clients print the statement last."""
     lines = [each.strip() for each in output.decode(errors="replace").strip().split("\n")]
     line = next(filter(_ERROR.search, lines), lines[-1])
-    return "".join(each for each in line[:WORDS_CHARACTERS_MAX] if each.isprintable())
+    return "".join(each for each in line[:CAUSE_CHARACTERS_MAX] if each.isprintable())

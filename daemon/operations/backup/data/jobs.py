@@ -11,7 +11,7 @@ from daemon.state.backups import Subject, find_target, policy_of, series_of, sta
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, volume_of
 from daemon.state.task_spec import named_mounts, spec_of
-from daemon.state.task_steps import stop_and_follow
+from daemon.state.task_steps import stop_and_replace
 from daemon.state.tasks import alive, ended, wanted
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
@@ -88,14 +88,14 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
         if hooks.HasField("dump") and _copies_at_rest(store, service, volume):
             continue
         if current and not hooks.timeout_ms:
-            hooks.timeout_ms = _usual_timeout_ms(volume)
+            hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)
         if job.run.load and hooks.HasField("load"):
             job.subpaths.extend(clean_subpath(each.subpath) for each in mounts_of(store, service, volume))
     return job
 
 
-def _usual_timeout_ms(volume: Volume) -> int:
+def _default_timeout_ms(volume: Volume) -> int:
     """Returns the default hook timeout, scaled by the last backup's duration or by the size of the restore."""
     status = volume.backup_status
     if status.run.HasField("restore"):
@@ -112,7 +112,7 @@ def restart_users(draft: Draft, volume: Volume, why: str) -> None:
     """Restarts the volume's tasks, even if their service has given up or is backing off: the data may be the cause."""
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
-            stop_and_follow(draft, task, why)
+            stop_and_replace(draft, task, why)
 
 
 def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
@@ -121,7 +121,7 @@ def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
         service = draft.store.get(Service, task.service_id)
         mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
         if any(PurePosixPath(each.subpath).is_relative_to(path) for each in mounts):
-            stop_and_follow(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
+            stop_and_replace(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
 
 
 def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, restarts: int) -> None:

@@ -24,7 +24,9 @@ class Keys(NamedTuple):
     ids: set[str]
 
 
-async def add_keys(open_repository: targets.Open, own: BackupAccess, hosts: BackupAccess, password: str) -> Keys:
+async def add_keys(
+    open_repository: targets.OpenRepository, own: BackupAccess, hosts: BackupAccess, password: str
+) -> Keys:
     """Returns the new access, with the ids of the keys that it replaces. Raises Refused, ResticFailure, OSError."""
     new = deepcopy(own)
     new.password = password

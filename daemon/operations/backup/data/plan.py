@@ -81,7 +81,7 @@ def is_changing(volume: Volume) -> bool:
     return volume.HasField("move") or volume.HasField("conversion") or volume.HasField("restore")
 
 
-def _next_moment(subject: Subject, after_unix_ms: int) -> int:
+def _next_due_unix_ms(subject: Subject, after_unix_ms: int) -> int:
     policy = policy_of(subject)
     return (policy and policy.cron and parse(policy.cron, policy.time_zone).next_after(after_unix_ms)) or 0
 
@@ -117,7 +117,7 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     status, policy = status_of(subject), policy_of(subject)
     assert policy is not None
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
-        status_of(draft.edit(subject)).due_unix_ms = _next_moment(subject, draft.now_unix_ms)
+        status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
         return False
     if not status.owed_since_unix_ms:
         status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
@@ -155,7 +155,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.retention_due = True
     if policy is not None and policy.target != run.target:
         return  # a backup to another target does not affect the schedule
-    following = _next_moment(subject, draft.now_unix_ms)
+    following = _next_due_unix_ms(subject, draft.now_unix_ms)
     if result.postponed:
         status.due_unix_ms = following if run.cancelled else status.due_unix_ms
     elif result.error:
@@ -173,7 +173,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, following
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
-            _let_state_follow(draft, run.target, first)
+            _schedule_state_backup(draft, run.target, first)
 
 
 def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
@@ -204,7 +204,7 @@ def _compare_size(volume: Volume, run: BackupRun) -> None:
         run.result.warnings.append("; ".join(format_shrinking(volume, made)))
 
 
-def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
+def _schedule_state_backup(draft: Draft, name: str, first: bool) -> None:
     """Schedules a state backup, since data is of little use without the app, secrets and images of its time. After a
     volume's first backup to a target, every stored state must know where to find it."""
     for target in draft.store.table(BackupTarget).where(is_scheduled):

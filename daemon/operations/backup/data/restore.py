@@ -18,9 +18,9 @@ from daemon.agent.tasks.restore_gate import RestoreGate, Stage
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
-from daemon.operations.backup.data.hooks import Hooked, Hooks
+from daemon.operations.backup.data.hooks import Hooks, TaskHooks
 from daemon.operations.backup.data.retries import enter_phase
-from daemon.operations.backup.data.work import DUMP_FILE, Work
+from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, Volume
@@ -48,7 +48,7 @@ class Restorer:
     gate: RestoreGate
     may_have: Callable[[str], bool]
 
-    async def restore(self, work: Work) -> BackupResult:
+    async def restore(self, work: BackupContext) -> BackupResult:
         try:
             return await self._restore(work)
         except (Refused, ResticFailure) as error:
@@ -57,18 +57,18 @@ class Restorer:
             verify = f"`fairway backup verify --from {work.job.run.target}`"
             raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
 
-    async def _restore(self, work: Work) -> BackupResult:
+    async def _restore(self, work: BackupContext) -> BackupResult:
         run, volume = work.job.run, work.volume
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
         if run.staged or run.path:
             async with self.imports.beside(target) as path:
-                return await (self._staged if run.staged else _one_path)(work, path)
+                return await (self._staged if run.staged else _restore_path)(work, path)
         if run.load:
             return await self._load(work, await self._ready_task(work, lambda task_id: True))
-        await self.imports.fill(target, lambda path: _as_files(work, path))
+        await self.imports.fill(target, lambda path: _restore_as_files(work, path))
         return BackupResult()
 
-    async def _staged(self, work: Work, path: Path) -> BackupResult:
+    async def _staged(self, work: BackupContext, path: Path) -> BackupResult:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if run.load else []
@@ -100,10 +100,10 @@ class Restorer:
         return result
 
     @contextlib.asynccontextmanager
-    async def _stage(self, work: Work) -> AsyncIterator[Stage]:
+    async def _stage(self, work: BackupContext) -> AsyncIterator[Stage]:
         job, volume_id = work.job, work.volume.meta.id
         stage = self.gate.stages[volume_id] = Stage(
-            frozenset(filter(lambda key: _serves(job.run, job.hooks[key]), job.hooks))
+            frozenset(filter(lambda key: _takes_part(job.run, job.hooks[key]), job.hooks))
         )
         try:
             yield stage
@@ -114,7 +114,7 @@ class Restorer:
         finally:
             del self.gate.stages[volume_id]
 
-    async def _stop(self, work: Work, stage: Stage) -> None:
+    async def _stop(self, work: BackupContext, stage: Stage) -> None:
         """Asks the leader to replace the volume's tasks. Their successors wait until the stage has a folder."""
         enter_phase(work.progress, "stopping the service")
         stage.folder = None
@@ -133,23 +133,23 @@ class Restorer:
             return
         raise StorageFailure(f"its tasks have not stopped within {TASK_S_MAX / 60:.0f} minutes")
 
-    async def _start(self, work: Work, stage: Stage, folder: Path) -> Hooked:
+    async def _start(self, work: BackupContext, stage: Stage, folder: Path) -> TaskHooks:
         stage.folder = folder
         return await self._ready_task(work, stage.task_ids.__contains__)
 
-    async def _ready_task(self, work: Work, is_meant: Callable[[str], bool]) -> Hooked:
+    async def _ready_task(self, work: BackupContext, is_meant: Callable[[str], bool]) -> TaskHooks:
         enter_phase(work.progress, "waits until the service is healthy")
         with trio.move_on_after(TASK_S_MAX):
             while True:
                 ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
                 for task_id, hooks in work.hooked():
-                    if task_id in ready and is_meant(task_id) and _serves(work.job.run, hooks):
+                    if task_id in ready and is_meant(task_id) and _takes_part(work.job.run, hooks):
                         return task_id, hooks
                 await trio.sleep(POLL_S)
         why = next((f" ({each.status.message})" for each in work.users() if each.status.message), "")
         raise StorageFailure(f"no task of its service has become healthy within {TASK_S_MAX / 60:.0f} minutes{why}")
 
-    async def _load(self, work: Work, loading: Hooked) -> BackupResult:
+    async def _load(self, work: BackupContext, loading: TaskHooks) -> BackupResult:
         tell = enter_phase(work.progress, "loading")
 
         async def feed(write: Write) -> None:
@@ -163,12 +163,12 @@ class Restorer:
         return BackupResult(bytes=work.progress.bytes)
 
 
-def _serves(run: BackupRun, hooks: BackupHooks) -> bool:
+def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
     """Returns whether the service with these hooks takes part in the restore."""
     return hooks.HasField("load") or not run.load
 
 
-async def _unpack(work: Work, path: Path, exclude: list[str], only: str = "") -> Path:
+async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str = "") -> Path:
     """Puts the files of the backup beside the volume's data at `path`, and returns their folder."""
     snapshot = work.job.run.restore
     fresh = await trio.to_thread.run_sync(volume_import.make_beside, path)
@@ -183,7 +183,7 @@ async def _unpack(work: Work, path: Path, exclude: list[str], only: str = "") ->
     return fresh
 
 
-async def _as_files(work: Work, path: Path) -> None:
+async def _restore_as_files(work: BackupContext, path: Path) -> None:
     """Restores the backup as plain files; a dump becomes one file among the others."""
     fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
     if snapshot.kind == DUMP:
@@ -192,7 +192,7 @@ async def _as_files(work: Work, path: Path) -> None:
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
 
 
-async def _one_path(work: Work, path: Path) -> BackupResult:
+async def _restore_path(work: BackupContext, path: Path) -> BackupResult:
     run = work.job.run
     fresh = await _unpack(work, path, [], run.path)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)

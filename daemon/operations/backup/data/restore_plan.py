@@ -18,7 +18,7 @@ from daemon.state.claims import has_held_data, needs_claim
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import find_node
-from daemon.state.services import follows_hosts, has_own_volumes
+from daemon.state.services import has_own_volumes, is_global
 from daemon.state.storage_changes import require
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import users_of
@@ -41,12 +41,12 @@ PATH_BYTES_MAX = 4096
 
 
 @dataclass(frozen=True)
-class Wanted:
+class RestoreChoice:
     """Describes one volume to restore. `volume` is the stored volume, or has only a name and a tenant."""
 
     volume: Volume
     snapshot: BackupSnapshot
-    passed_over: int = 0  # newer backups that are damaged
+    skipped_count: int = 0  # newer backups that are damaged
     earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
     lost: BackupSnapshot | None = None  # a newer one that the cluster has made, and the repository does not list
 
@@ -85,13 +85,13 @@ def choose(
     return whole[-1]
 
 
-def wanted_of(
+def restore_choice(
     snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
-) -> Wanted:
+) -> RestoreChoice:
     """Returns the result of `choose`, with what the operator must know about the backups that it skips."""
     chosen = choose(snapshots, volume, target, request)
     if request.snapshot:
-        return Wanted(volume, chosen)
+        return RestoreChoice(volume, chosen)
     if chosen.unix_ms < volume.backup_status.adopted_unix_ms and not (request.cluster or request.name):
         name = full_name(volume)
         raise Refused(
@@ -105,7 +105,7 @@ def wanted_of(
     meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
     is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
     before = earlier[-1] if earlier and not chosen.earlier_volume else None
-    return Wanted(volume, chosen, damaged, before, good if is_lost else None)
+    return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None)
 
 
 def lacks_data(volume: Volume) -> bool:
@@ -133,17 +133,17 @@ def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     return not asked or unanswered or is_orphaned(volume, nodes)
 
 
-def plan_restore(draft: Draft, wanted: Wanted, request: RestoreVolumeRequest) -> StartedBackups.Started:
+def plan_restore(draft: Draft, wanted: RestoreChoice, request: RestoreVolumeRequest) -> StartedBackups.Started:
     volume = _destination(draft, wanted.volume, request.name)
     run = _begin(draft, volume, wanted.snapshot, request, draft.store.table(Node).by_id())
     warnings = _warnings(draft, volume, wanted, request)
     return StartedBackups.Started(subject_id=volume.meta.id, name=full_name(volume), run=run, warnings=warnings)
 
 
-def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolumeRequest) -> Iterator[str]:
+def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: RestoreVolumeRequest) -> Iterator[str]:
     run = volume.backup_status.run
-    if wanted.passed_over:
-        yield f"this is the newest backup that is whole; {wanted.passed_over} newer ones are damaged"
+    if wanted.skipped_count:
+        yield f"this is the newest backup that is whole; {wanted.skipped_count} newer ones are damaged"
     if (lost := wanted.lost) is not None:
         yield (
             f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
@@ -157,7 +157,7 @@ def _warnings(draft: Draft, volume: Volume, wanted: Wanted, request: RestoreVolu
     if run.load and not run.staged and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
     for service, hooks in hooks_of(draft.store, volume) if run.load else ():
-        if hooks.HasField("load") and not service.spec.replicas and not follows_hosts(service.spec):
+        if hooks.HasField("load") and not service.spec.replicas and not is_global(service.spec):
             yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
 
 
@@ -170,7 +170,7 @@ def _scale_advice(service: Service, volume: Volume) -> str:
 def _check_loader(draft: Draft, volume: Volume) -> None:
     """Raises Refused if the loading service has too few tasks for this volume. One scaled to 0 may yet start."""
     for service, hooks in hooks_of(draft.store, volume):
-        runs = service.spec.replicas and not follows_hosts(service.spec)
+        runs = service.spec.replicas and not is_global(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
             words = f"volume {full_name(volume)} has no task that could load its dump"
             raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
@@ -260,7 +260,7 @@ def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]
     stem, _, slot = (name := full_name(volume)).rpartition(".")
     users = [service for service, _ in users_of(draft, volume)]
     hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
-    if users and all(follows_hosts(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
+    if users and all(is_global(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
         others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
         raise Refused(
             f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
@@ -321,7 +321,7 @@ def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterat
         task.meta.tenant, task.generation = service.meta.tenant, service.generation
         task.slot = int(slot) if slot.isdecimal() else 1
         for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
-            if follows_hosts(service.spec) and node.network.ordinal != task.slot:
+            if is_global(service.spec) and node.network.ordinal != task.slot:
                 yield node.meta.id, "has a task and a volume of its own"
             elif against:
                 yield node.meta.id, against[0].verb_one

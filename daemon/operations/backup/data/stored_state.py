@@ -31,7 +31,7 @@ from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.target_access import Origin
 from daemon.operations.backup.data.retention import mark_damaged
 from daemon.operations.backup.data.retries import FAILURES, enter_phase
-from daemon.operations.backup.data.targets import Open, derived_access
+from daemon.operations.backup.data.targets import OpenRepository, derived_access
 from daemon.state.backup_histories import of_cluster, require_one_history
 from proto.control_pb2 import RestoreRequest
 from proto.data_backups_pb2 import BackupAccess, BackupProgress, BackupResult, BackupSnapshot, BackupTarget
@@ -129,7 +129,7 @@ class StateWriter:
 class StoredState:
     """Fetches a state from a repository, for a host without a cluster. `folder` holds temporary files."""
 
-    def __init__(self, open_repository: Open, access: BackupAccess, folder: Path) -> None:
+    def __init__(self, open_repository: OpenRepository, access: BackupAccess, folder: Path) -> None:
         self._open = open_repository
         self._repository = open_repository(access)
         self._folder = folder
@@ -156,7 +156,7 @@ class StoredState:
             try:
                 await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
             except ResticFailure as error:
-                earlier = f"; `--at {_moment(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
+                earlier = f"; `--at {_format_time(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
                 raise Refused(f"the newest state cannot be read ({error}){earlier}", Kind.NOT_POSSIBLE) from error
             password = request.earlier_password or request.source.password
             return await trio.to_thread.run_sync(_decrypt, sealed, password, file)
@@ -190,7 +190,7 @@ async def check_state(repository: Repository, snapshot_id: str, password: str) -
     await trio.to_thread.run_sync(_decrypt, start, password, None)
 
 
-def _moment(unix_ms: int) -> str:
+def _format_time(unix_ms: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(unix_ms / 1000))
 
 

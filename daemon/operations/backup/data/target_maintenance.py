@@ -12,12 +12,12 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Refused
 from daemon.node.rpc.service import Send
-from daemon.operations.backup.cluster.target_access import host_access, own_access
+from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import passwords, retention, verification_plan
 from daemon.operations.backup.data.plan import running
 from daemon.operations.backup.data.retries import result_of
 from daemon.operations.backup.data.target_locks import TargetLocks
-from daemon.operations.backup.data.targets import Open
+from daemon.operations.backup.data.targets import OpenRepository
 from daemon.operations.backup.data.verification import Verifier
 from daemon.state.backups import find_target, status_of
 from daemon.state.draft import Draft
@@ -40,7 +40,9 @@ _Job = Callable[[BackupTarget], Awaitable[None]]
 class TargetMaintenance:
     """Runs the maintenance jobs of all targets. Its dictionaries and sets are keyed by target name."""
 
-    def __init__(self, voter: VoterContext, open_repository: Open, locks: TargetLocks, commit: Commit) -> None:
+    def __init__(
+        self, voter: VoterContext, open_repository: OpenRepository, locks: TargetLocks, commit: Commit
+    ) -> None:
         self._voter = voter
         self._open = open_repository
         self._locks = locks
@@ -130,7 +132,7 @@ class TargetMaintenance:
                 raise ResticFailure("a backup is still writing to it")
 
         try:
-            own, hosts = own_access(self._voter.identity, target), self._repository(target)
+            own, hosts = operator_access(self._voter.identity, target), self._repository(target)
             await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
             self._written.discard(name)
             verifier = Verifier(self._voter.store, target, self._open(own), hosts, own.password, stop_backups, send)
@@ -151,7 +153,7 @@ class TargetMaintenance:
         identity = self._voter.identity
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
-            own, hosts = own_access(identity, target), host_access(identity, target)
+            own, hosts = operator_access(identity, target), host_access(identity, target)
             keys = await passwords.add_keys(self._open, own, hosts, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
             self.note_changed(name, is_empty=False)
@@ -179,7 +181,7 @@ class TargetMaintenance:
         await self._commit(lambda draft: retention.plan_outcome(draft, target.meta.id, False, problem))
 
     async def _remove_old_keys(self, target: BackupTarget) -> None:
-        await passwords.remove_old_keys(self._open(own_access(self._voter.identity, target)), target)
+        await passwords.remove_old_keys(self._open(operator_access(self._voter.identity, target)), target)
         await self._commit(lambda draft: passwords.plan_keys_removed(draft, target))
 
     async def _retain(self, target: BackupTarget) -> None:

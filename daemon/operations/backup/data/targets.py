@@ -12,7 +12,7 @@ import trio
 from daemon.access.tenants.target_grants import grant_target, stopped_backups
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.identity import Identity
-from daemon.operations.backup.cluster.target_access import host_access, own_access, set_access
+from daemon.operations.backup.cluster.target_access import host_access, operator_access, set_access
 from daemon.operations.backup.data.verification_plan import SOON_MS, plan_due, plan_recheck
 from daemon.state.backups import find_target, may_use, status_of
 from daemon.state.draft import Draft
@@ -32,7 +32,7 @@ from storage.restic.repository import Repository
 
 TARGETS_MAX = 200
 
-Open = Callable[[BackupAccess], Repository]
+OpenRepository = Callable[[BackupAccess], Repository]
 
 
 def checked_access(access: BackupAccess) -> BackupAccess:
@@ -52,12 +52,12 @@ def kept_host_password(identity: Identity, before: BackupTarget | None, access: 
     """Returns the hosts' password if location and password are unchanged: a swapped disk's repository may return."""
     if before is None:
         return ""
-    own = own_access(identity, before)
+    own = operator_access(identity, before)
     stays = (own.repository, own.password) == (access.repository, access.password)
     return host_access(identity, before).password if stays else ""
 
 
-async def prepare(open_repository: Open, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
+async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
     """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
     repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
     own, initialised = open_repository(access), False
@@ -82,7 +82,7 @@ async def prepare(open_repository: Open, access: BackupAccess, kept: str = "") -
 
 
 async def derived_access(
-    open_repository: Open, access: BackupAccess, repository_id: str, kept: str = ""
+    open_repository: OpenRepository, access: BackupAccess, repository_id: str, kept: str = ""
 ) -> BackupAccess:
     """Derives the hosts' credentials from the operator's. `key_id` is empty if the repository lacks that key."""
     hosts = deepcopy(access)
@@ -155,7 +155,7 @@ def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
     ]
 
 
-def twin_warnings(store: Store, target: BackupTarget) -> list[str]:
+def same_repository_warnings(store: Store, target: BackupTarget) -> list[str]:
     return [
         f"the target {each.meta.name} has the same repository. When its password changes, give it to both: "
         f"`fairway backup target create {each.meta.name} --replace`"
@@ -164,7 +164,7 @@ def twin_warnings(store: Store, target: BackupTarget) -> list[str]:
     ]
 
 
-def cut_off_warnings(store: Store, target: BackupTarget) -> list[str]:
+def tenant_access_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
     tenants = sorted({tenant_of(each) for each in store.table(Volume) if each.backup.target == name})

@@ -26,7 +26,7 @@ SAMPLE_PERCENT = 5
 SAMPLE_FILES = 3  # of each backup
 PARTS = 100  # of the data, of which each scheduled verification reads one
 FAILURES_MAX, DAMAGED_MAX, SHOWN_MAX = 10, 5000, 10  # that are stored; of backups in one message
-THE_STATE = "the cluster's state"
+STATE_LABEL = "the cluster's state"
 
 
 @dataclass
@@ -61,19 +61,19 @@ class Verifier:
         backups = [each for each in snapshots if each.kind != IMAGE]
         mark_foreign(backups, own_cluster(self.store))
         own = [each for each in backups if not (each.foreign or each.incomplete)]
-        newest = {in_tenant(each.volume, each.tenant) or THE_STATE: each for each in own}
+        newest = {in_tenant(each.volume, each.tenant) or STATE_LABEL: each for each in own}
         if not newest:
-            await self._tell("repository", "it has no backup of this cluster", failed=True)
+            await self._report("repository", "it has no backup of this cluster", failed=True)
         for subject, snapshot in sorted(newest.items()):
-            await self._try(subject, snapshot)
+            await self._verify_snapshot(subject, snapshot)
         for volume in volumes:
             if not why_no_data(volume):
-                await self._find_last(volume, name_in_cluster(volume), snapshots)
+                await self._check_last_backup(volume, name_in_cluster(volume), snapshots)
         if target.HasField("policy"):
-            await self._find_last(target, THE_STATE, snapshots)
+            await self._check_last_backup(target, STATE_LABEL, snapshots)
         return self.found
 
-    async def _tell(self, subject: str, message: str, failed: bool = False) -> None:
+    async def _report(self, subject: str, message: str, failed: bool = False) -> None:
         if self.send is not None:
             await self.send(VerifyBackupsReply(subject=subject, message=message, failed=failed))
 
@@ -81,7 +81,7 @@ class Verifier:
         """Records and reports a finding that raises an alert."""
         if len(self.found.failures) < FAILURES_MAX:
             self.found.failures.append(f"{subject}: {message}")
-        await self._tell(subject, message, failed=True)
+        await self._report(subject, message, failed=True)
 
     async def _check(self, all_data: bool) -> None:
         """Checks a share of the data, or all of it while corruption is unrepaired, which a sample could miss."""
@@ -94,7 +94,7 @@ class Verifier:
         except ResticFailure as error:
             await self._repair(error)
         else:
-            await self._tell("repository", f"structure and {share} of the data are intact")
+            await self._report("repository", f"structure and {share} of the data are intact")
 
     async def _repair(self, cause: ResticFailure) -> None:
         found, name = self.found, self.target.meta.name
@@ -113,7 +113,7 @@ class Verifier:
             except ResticFailure as error:
                 cause = error
             else:
-                await self._tell("repository", f"it was repaired, and no backup lacks data ({cause})")
+                await self._report("repository", f"it was repaired, and no backup lacks data ({cause})")
                 return
         found.damaged, found.unrepaired = True, bool(corrupt or not (damaged or unreadable))
         found.damaged_ids.extend(each.id[:ID_CHARACTERS] for each in damaged[-DAMAGED_MAX:])
@@ -135,7 +135,7 @@ class Verifier:
             own = [each for each in snapshots if (each.tenant, each.volume) == (tenant, volume)]
             ids = [each.id[:ID_CHARACTERS] for each in damaged if (each.tenant, each.volume) == (tenant, volume)]
             message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(own, ids)}"
-            await self._fail(in_tenant(volume, tenant) or THE_STATE, message)
+            await self._fail(in_tenant(volume, tenant) or STATE_LABEL, message)
 
     def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
         """Returns advice on the damaged `backups` of one volume or the state (oldest first). A new backup may repair
@@ -151,7 +151,7 @@ class Verifier:
         back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "backup cluster"
         return f"run `fairway {back_up} --to {name}`, which may make them whole, and verify again"
 
-    async def _try(self, subject: str, snapshot: BackupSnapshot) -> None:
+    async def _verify_snapshot(self, subject: str, snapshot: BackupSnapshot) -> None:
         short = snapshot.id[:ID_CHARACTERS]
         if short in self.found.damaged_ids:
             return
@@ -161,24 +161,24 @@ class Verifier:
             for each in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
                 await self.hosts.dump(each, "/", ignore)  # only reading shows whether it needs the corrupt data
             if self.send is not None:
-                await self._tell(subject, await _restore_sample(self.hosts, snapshot))
+                await self._report(subject, await _restore_sample(self.hosts, snapshot))
         except ResticFailure as error:
             await self._fail(subject, f"backup {short}: {error}")
         except Refused:
             advice = f"run `fairway backup cluster --to {self.target.meta.name}`"
             await self._fail(subject, f"backup {short} needs an earlier password; {advice}")
 
-    async def _find_last(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
+    async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
         """Checks that the last good backup exists. One that is failing or has shrunk has an alert of its own."""
         status = status_of(subject)
         good = status.good.snapshot
         if good.target != self.target.meta.name:
             if isinstance(subject, BackupTarget) or subject.backup.cron:
-                await self._tell(name, "it has a schedule, and no backup yet", failed=True)
+                await self._report(name, "it has a schedule, and no backup yet", failed=True)
         elif not any(each.id.startswith(good.id) and not each.incomplete for each in snapshots):
             await self._fail(name, f"its last backup, {good.id[:ID_CHARACTERS]}, is gone; back it up again")
         elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
-            await self._tell(name, "; ".join(format_shrinking(subject, good)), failed=True)
+            await self._report(name, "; ".join(format_shrinking(subject, good)), failed=True)
 
 
 async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:

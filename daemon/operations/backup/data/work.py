@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from daemon.agent.tasks.runner import TaskRunner
-from daemon.operations.backup.data.hooks import Hooked
+from daemon.operations.backup.data.hooks import TaskHooks
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupJob, BackupProgress
 from proto.objects_pb2 import Volume
@@ -16,7 +16,7 @@ DUMP_FILE = "dump"
 
 
 @dataclass(frozen=True)
-class Work:
+class BackupContext:
     """Holds the inputs of one run. `running` returns the tasks whose containers are running."""
 
     job: BackupJob
@@ -29,7 +29,7 @@ class Work:
         found = (each for each in self.running() if uses(each.task, self.volume))
         return sorted(found, key=lambda each: each.task.meta.id)
 
-    def hooked(self) -> list[Hooked]:
+    def hooked(self) -> list[TaskHooks]:
         tasks, hooks = (each.task for each in self.users()), self.job.hooks
         return [(each.meta.id, hooks[each.service_id]) for each in tasks if each.service_id in hooks]
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from daemon.node.errors import Refused
-from daemon.state.claims import whole_copies
-from daemon.state.cordons import comes_back
-from daemon.state.disconnected import cut_off_hosts
+from daemon.state.claims import complete_copies
+from daemon.state.cordons import is_temporarily_cordoned
+from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node
 from proto import control_pb2 as control
@@ -15,7 +15,7 @@ from raft.store import Store
 
 def is_gone(node: objects.Node) -> bool:
     """Returns whether the host's removal timer is running. It is not while the cluster expects the host back."""
-    expected = node.held or node.awaited_until_unix_ms or comes_back(node)
+    expected = node.held or node.awaited_until_unix_ms or is_temporarily_cordoned(node)
     return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not expected
 
 
@@ -30,7 +30,7 @@ def why_kept(store: Store, node: objects.Node) -> str:
         home = store.get(objects.Node, volume.node_id)
         if home is None or home.state != objects.NODE_STATE_READY or volume.HasField("search") or volume.problem:
             return "it may hold the last copy of a volume"
-    return "its site may only be cut off" if node.meta.id in cut_off_hosts(store) else ""
+    return "its site may only be cut off" if node.meta.id in disconnected_hosts(store) else ""
 
 
 def plan_forget(draft: Draft, node_id: str) -> bool:
@@ -51,4 +51,4 @@ def is_due(node: objects.Node, now_unix_ms: int) -> bool:
 
 
 def _hosts_of_copies(volume: objects.Volume) -> list[str]:
-    return [copy.node_id for copy in whole_copies(volume)]
+    return [copy.node_id for copy in complete_copies(volume)]

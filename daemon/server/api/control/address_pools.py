@@ -28,7 +28,7 @@ class ControlAddressPools:
 
         async def ask(node: objects.Node) -> None:
             with contextlib.suppress(grpc.aio.AioRpcError):
-                async with call.peers.briefly(node.meta.id, node.address, node.api_port) as stub:
+                async with call.peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
                     asked: Any = stub.ReadHostRoutes(ReadHostRoutesRequest(), timeout=ANSWER_S_MAX)
                     reached[node.meta.id] = (await grpc_trio.call(asked)).routes
 

@@ -6,8 +6,8 @@ import contextlib
 
 from daemon.access.call import Call
 from daemon.monitoring.alerts.plan import plan_silenced
-from daemon.monitoring.alerts.silences import plan_end, plan_silence
-from daemon.monitoring.alerts.states import in_order, is_open
+from daemon.monitoring.alerts.silences import plan_end_silence, plan_silence
+from daemon.monitoring.alerts.states import is_open, sort_alerts
 from daemon.node.errors import Refused
 from proto import alerts_pb2 as alerts
 from proto.process import clock
@@ -21,7 +21,7 @@ class ControlAlerts:
     async def list_alerts(self, request: alerts.ListAlertsRequest, call: Call) -> alerts.ListAlertsReply:
         store, now_unix_ms = await call.current_store(), clock.unix_ms()
         reply, size_bytes = alerts.ListAlertsReply(), 0
-        for alert in in_order(store.table(alerts.Alert)):
+        for alert in sort_alerts(store.table(alerts.Alert)):
             if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
                 reply.alerts.append(alert)
                 if request.without_log_lines or (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
@@ -40,7 +40,7 @@ class ControlAlerts:
         return reply
 
     async def remove_silence(self, request: alerts.RemoveSilenceRequest, call: Call) -> alerts.RemoveSilenceReply:
-        silence = await call.commit(lambda draft: plan_end(draft, request.silence))
+        silence = await call.commit(lambda draft: plan_end_silence(draft, request.silence))
         await _mark(call)
         return alerts.RemoveSilenceReply(silence=silence)
 

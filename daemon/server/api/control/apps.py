@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.access.call import Call
 from daemon.leader.orchestration.services.job_runs import last_run_succeeded
-from daemon.network.ingress.validation import turn_of, validate_app
+from daemon.network.ingress.validation import validate_app, validation_lock
 from daemon.server.api.control import views
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
@@ -15,7 +15,7 @@ from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.deploy.project_files import check_held
-from daemon.workloads.deploy.repeated import as_first
+from daemon.workloads.deploy.repeated import original_reply
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
@@ -37,7 +37,7 @@ class ControlApps:
             return changes
 
         changes = await call.dry_run(plan)
-        async with turn_of(call.store, call.tenant):
+        async with validation_lock(call.store, call.tenant):
             changes.warnings.extend(await validate_app(call, request.app) or ())
         return changes
 
@@ -56,13 +56,13 @@ class ControlApps:
                 draft.discard()
             return (changes, app)
 
-        async with turn_of(call.store, call.tenant):
+        async with validation_lock(call.store, call.tenant):
             warnings = await validate_app(call, request.app)
             checked = warnings is not None
             (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
         if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
-            changes, generation = as_first(call.store, changes, app, revision)
+            changes, generation = original_reply(call.store, changes, app, revision)
         reply = control.DeployAppReply(plan=changes, revision=revision)
         reply.plan.warnings.extend(warnings or ())
         reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)

@@ -10,7 +10,7 @@ from daemon.node.rpc.service import Send
 from daemon.operations.backup.data import drills
 from daemon.operations.backup.data.plan import why_no_data, with_slots
 from daemon.operations.backup.data.target_maintenance import TargetMaintenance
-from daemon.server.api.control.data_backups import reaching
+from daemon.server.api.control.data_backups import target_errors
 from daemon.state.backups import find_target
 from daemon.state.lookup import find_volume
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
@@ -25,7 +25,7 @@ class ControlBackupChecks:
     """Runs on the leader."""
 
     def __init__(self, target_maintenance: TargetMaintenance) -> None:
-        self._upkeep = target_maintenance
+        self._target_maintenance = target_maintenance
 
     async def verify_backups(self, request: VerifyBackupsRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
@@ -34,8 +34,8 @@ class ControlBackupChecks:
                 await send(await _drill(call, volume))
             return
         refuse_in_rehearsal(store, TARGET_WRITES)
-        with reaching(request.target):
-            await self._upkeep.verify(request.target, request.all_data, send)
+        with target_errors(request.target):
+            await self._target_maintenance.verify(request.target, request.all_data, send)
 
 
 def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:

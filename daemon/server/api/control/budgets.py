@@ -12,7 +12,7 @@ from proto import control_pb2 as control
 from proto.process import clock
 from proto.rules.metadata import ALL_TENANTS
 
-POLL_INTERVAL_S_MAX = 0.3  # time limit of the search for moves, which blocks the event loop
+REBALANCE_S_MAX = 0.3  # time limit of the search for moves, which blocks the event loop
 
 
 class ControlBudgets:
@@ -34,7 +34,7 @@ class ControlBudgets:
 
         store = await call.current_store()
         tenant = "" if call.caller.tenant == ALL_TENANTS else call.caller.tenant
-        ends_s = trio.current_time() + POLL_INTERVAL_S_MAX
+        ends_s = trio.current_time() + REBALANCE_S_MAX
 
         def out_of_time() -> bool:
             return trio.current_time() > ends_s

@@ -49,7 +49,7 @@ RESTORES_MAX = 200  # that one call begins
 
 
 @contextlib.contextmanager
-def reaching(name: str) -> Iterator[None]:
+def target_errors(name: str) -> Iterator[None]:
     try:
         yield
     except (ResticFailure, OSError) as error:
@@ -59,7 +59,7 @@ def reaching(name: str) -> Iterator[None]:
 class ControlDataBackups:
     """Runs on the leader. Only cluster admins may configure restic, since it runs as root."""
 
-    def __init__(self, controller: BackupController, open_repository: targets.Open) -> None:
+    def __init__(self, controller: BackupController, open_repository: targets.OpenRepository) -> None:
         self._controller = controller
         self._open = open_repository
         self._listings = WeakValueDictionary[str, trio.CapacityLimiter]()
@@ -71,14 +71,14 @@ class ControlDataBackups:
             return await self._change_password(call, request.name, request.access.password)
         before = targets.check_request(await call.current_store(), request)
         kept = targets.kept_host_password(call.identity, before, request.access)
-        with reaching(request.name):
+        with target_errors(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access, kept)
         target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
         self._controller.target_maintenance.note_changed(request.name, initialised)
-        warnings = [*targets.cut_off_warnings(whole(call.store), target), *await _unable_hosts(call, hosts)]
+        warnings = [*targets.tenant_access_warnings(whole(call.store), target), *await _host_warnings(call, hosts)]
         if initialised:
             warnings.extend(targets.empty_warnings(whole(call.store), target))
-        warnings.extend(targets.twin_warnings(whole(call.store), target))
+        warnings.extend(targets.same_repository_warnings(whole(call.store), target))
         granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
         warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
@@ -86,7 +86,7 @@ class ControlDataBackups:
     async def _change_password(self, call: Call, name: str, password: str) -> messages.SetBackupTargetReply:
         require_level(store := await call.current_store(), RECOVERY_LEVEL, "changes of a target's password")
         refuse_in_rehearsal(store, TARGET_WRITES)
-        with reaching(find_target(store, name).meta.name):
+        with target_errors(find_target(store, name).meta.name):
             await self._controller.target_maintenance.change_password(name, password, call.commit)
         with trio.move_on_after(OLD_KEYS_S_MAX):
             while runs_plan.is_running(target := find_target(store, name)) or (
@@ -95,7 +95,7 @@ class ControlDataBackups:
                 await store.changed(store.revision)
         why = target.status.failure or target.retention_problem or "that takes a while"
         kept = f"the old password works until the state is backed up and its keys are removed: {why}"
-        warnings = [kept] * bool(target.old_key_ids) + targets.twin_warnings(whole(store), target)
+        warnings = [kept] * bool(target.old_key_ids) + targets.same_repository_warnings(whole(store), target)
         return messages.SetBackupTargetReply(target=without_secrets(target), warnings=warnings)
 
     async def list_backup_targets(
@@ -166,7 +166,7 @@ class ControlDataBackups:
             return chosen_for_removal(own, request.snapshots, now)
 
         await call.audit(subject)
-        with reaching(target.meta.name):
+        with target_errors(target.meta.name):
             removed = await self._controller.target_maintenance.remove(target, subject.meta.id, choose)
         return messages.ListBackupsReply(snapshots=removed)
 
@@ -185,9 +185,9 @@ class ControlDataBackups:
                     reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
                     break
                 found, asked = await self._find(call, volume, request, listed)
-                wanted = restore_plan.wanted_of(found, volume, names_text(asked, "targets"), request)
+                wanted = restore_plan.restore_choice(found, volume, names_text(asked, "targets"), request)
                 if restore_plan.lacks_data(volume) and (source := wanted.snapshot.target) not in unreadable:
-                    with reaching(source):  # a restored state may not know of the newest backup
+                    with target_errors(source):  # a restored state may not know of the newest backup
                         repository = self._open(host_access(call.identity, find_target(call.store, source)))
                         unreadable[source] = await repository.unreadable_snapshots()
                 started = await call.commit(lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
@@ -240,7 +240,7 @@ class ControlDataBackups:
         return await at(searched) if searched and not found else (found, asked)
 
     async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
-        with reaching(target.meta.name):
+        with target_errors(target.meta.name):
             async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
                 found = await self._open(host_access(call.identity, target)).snapshots()
         for each in found:
@@ -322,7 +322,7 @@ def _of_volume(
     return of_cluster(found, cluster) if cluster else own
 
 
-async def _unable_hosts(call: Call, access: BackupAccess) -> list[str]:
+async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
     """Warns of hosts that cannot use a target. Asks the voters, which hold its secrets; for a folder, others too."""
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)

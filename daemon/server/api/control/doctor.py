@@ -7,7 +7,7 @@ import grpc
 from daemon.access.call import Call
 from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, why
-from daemon.monitoring.doctor.trace.tracer import Tracing
+from daemon.monitoring.doctor.trace.tracer import PathTracer
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from proto import doctor_pb2 as messages
@@ -24,7 +24,7 @@ class ControlDoctor:
         return await ClusterCheck(call, self._own).ask(request.hosts_max)
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
-        return await Tracing(call, self._own, call.access.sees_hosts).trace(request)
+        return await PathTracer(call, self._own, call.access.sees_hosts).trace(request)
 
     async def read_metrics(self, request: messages.ReadMetricsRequest, call: Call) -> messages.ReadMetricsReply:
         if not request.node:

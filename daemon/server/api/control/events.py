@@ -9,7 +9,7 @@ import trio
 from daemon.access.call import Call
 from daemon.access.history import may_see_event
 from daemon.monitoring.events.archive import EventArchive
-from daemon.monitoring.events.filter import EventFilter, Place
+from daemon.monitoring.events.filter import EventFilter, EventPosition
 from daemon.monitoring.events.log import EVENTS_MAX
 from daemon.monitoring.summaries.histories import events_of_caller, newest_events
 from daemon.node.rpc.service import Send
@@ -29,7 +29,7 @@ class ControlEvents:
         archive, until_unix_ms = self._archive, request.until_unix_ms
         asked = EventFilter(app=request.app, since_unix_ms=request.since_unix_ms, until_unix_ms=until_unix_ms)
         await archive.catch_up()
-        start: Place | None = None
+        start: EventPosition | None = None
         if not request.since_unix_ms:
             start = archive.revision, _LAST_POSITION
             newest, _ = await newest_events(archive, call.store, call.access_now(), asked, EVENTS_MAX, start)

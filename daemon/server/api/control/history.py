@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.access.call import Call
 from daemon.monitoring.history.gathering import Gatherer
-from daemon.monitoring.history.queries import question_of
+from daemon.monitoring.history.queries import build_query
 from proto.history_pb2 import HISTORY_KIND_HOST, ReadHistoryReply, ReadHistoryRequest
 from proto.process import clock
 from proto.rules.metadata import ALL_TENANTS
@@ -20,5 +20,5 @@ class ControlHistory:
     async def read_history(self, request: ReadHistoryRequest, call: Call) -> ReadHistoryReply:
         if request.kind == HISTORY_KIND_HOST and not call.access.sees_hosts:
             raise call.access.rights.refusal(Verb.VIEW)
-        question = question_of(call.store, request, clock.unix_ms(), call.caller.tenant == ALL_TENANTS)
+        question = build_query(call.store, request, clock.unix_ms(), call.caller.tenant == ALL_TENANTS)
         return await self._gatherer.answer(question)

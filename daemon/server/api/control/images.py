@@ -15,7 +15,7 @@ from daemon.access.call import Call
 from daemon.access.images import importer_of, readable_config
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from daemon.state.draft import Plan
 from daemon.state.images import SHARED
 from daemon.workloads.images.plan import (
@@ -82,7 +82,7 @@ class ControlImages:
                     images = await self._images.load_archive(Path(file.name), name or None, gate)
                 stored = await call.commit(arrival(images))
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
         except OSError as error:
             raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
         self._loaded()
@@ -103,7 +103,7 @@ class ControlImages:
         """Pulls an image and streams progress. A disconnect cancels the pull, unless another caller waits for it."""
         progress, ended = Progress(), trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_tell, progress, send, ended)
+            nursery.start_soon(_send_progress, progress, send, ended)
             image, present = await self._pulls.pull(
                 importer_of(call.access), call, request.image, request.refresh, progress
             )
@@ -151,7 +151,7 @@ async def _receive_archive(receive: Receive, file: IO[bytes], reservation: Reser
     return name
 
 
-async def _tell(progress: Progress, send: Send, ended: trio.Event) -> None:
+async def _send_progress(progress: Progress, send: Send, ended: trio.Event) -> None:
     before: list[control.LayerProgress] = []
     while True:
         with trio.move_on_after(PROGRESS_INTERVAL_S):

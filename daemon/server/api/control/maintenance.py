@@ -10,12 +10,12 @@ from daemon.access.call import Call
 from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import seal_fields
 from daemon.node.ids import id_of, new_id
-from daemon.operations.maintenance.controller import ANSWER_S_MAX, consensus_of
+from daemon.operations.maintenance.controller import ANSWER_S_MAX, voter_health
 from daemon.operations.maintenance.runs import chosen_nodes, create_run, steer
 from daemon.operations.maintenance.safety import host_obstacles
 from daemon.operations.maintenance.schedules import remove_schedule, set_schedule
 from daemon.operations.upgrade.admission import admit_package
-from daemon.state.disconnected import cut_off_hosts
+from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
@@ -60,8 +60,8 @@ class ControlMaintenance:
         store = Store()  # a copy: the leader goes on working between hosts
         store.take_over(whole(call.store).tables(), (), call.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
-        forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), consensus_of(call.member.status())
-        found, cut_off = [], cut_off_hosts(store)
+        forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), voter_health(call.member.status())
+        found, cut_off = [], disconnected_hosts(store)
         for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
             forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)
             found.append(

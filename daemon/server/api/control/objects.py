@@ -36,7 +36,7 @@ class ControlObjects:
         given = [(field.name, each) for field, values in request.object.ListFields() for each in values]
         row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
         if row is None:
-            raise Refused(f"one object is needed, of {_message()}")
+            raise Refused(f"one object is needed, of {_kind_names()}")
         made: Any = given[0][1]
         form = form_of(row.form)
         if problems := form.problems(made):
@@ -54,7 +54,7 @@ class ControlObjects:
     async def remove_object(self, request: control.RemoveObjectRequest, call: Call) -> control.RemoveObjectReply:
         row = next((row for row in STORED if row.form and row.word == request.kind), None)
         if row is None:
-            raise Refused(f"{request.kind!r} is not one of {_message()}")
+            raise Refused(f"{request.kind!r} is not one of {_kind_names()}")
         await call.commit(lambda draft: plan_remove(draft, row, request.name))
         return control.RemoveObjectReply()
 
@@ -107,5 +107,5 @@ def _kind(row: Stored) -> StoredKind:
     return kind
 
 
-def _message() -> str:
+def _kind_names() -> str:
     return ", ".join(row.word for row in STORED if row.form)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from daemon.access.call import Call
-from daemon.network.ingress.validation import turn_of, validate_version
-from daemon.node.identity.file_sealing import prepared
+from daemon.network.ingress.validation import validate_version, validation_lock
+from daemon.node.identity.file_sealing import prepare_file
 from daemon.node.identity.identity import Identity
 from daemon.workloads.commands.secrets import check_file, list_files, plan_create_file, plan_remove_file
 from proto import control_pb2 as control
@@ -29,7 +29,7 @@ class ControlFiles:
         check_file(request.kind, name, request.content)
         file = _prepared(call.identity, request.kind, call.tenant, name, request.content)
         file.meta.labels.update(request.labels)
-        async with turn_of(call.store, call.tenant):
+        async with validation_lock(call.store, call.tenant):
             warnings = await validate_version(call, file, request.content)
             reply = await call.commit(lambda draft: plan_create_file(draft, file, request))
         reply.warnings.extend(warnings)
@@ -49,7 +49,7 @@ class ControlFiles:
 def _prepared(
     identity: Identity, kind: objects.FileKind.ValueType, tenant: str, name: str, content: bytes
 ) -> objects.TaskFile:
-    return prepared(kind, tenant, name, content, identity.cluster_id, identity.cluster_key)
+    return prepare_file(kind, tenant, name, content, identity.cluster_id, identity.cluster_key)
 
 
 def _named(call: Call, text: str) -> tuple[Call, str]:

@@ -8,13 +8,13 @@ from copy import deepcopy
 from daemon.access.call import Call
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
-from daemon.node.rpc.relay import begun
+from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.server.api.inspect import inspect
 from daemon.state import lookup
 from daemon.state.services import is_job
 from daemon.state.task_spec import with_spec
-from daemon.state.tasks import after_end, after_failure, serving, succeeded
+from daemon.state.tasks import next_job_retry, next_restart, serving, succeeded
 from daemon.state.tenants import name_in_cluster
 from daemon.workloads.commands.restart import plan_restart
 from proto import control_pb2 as control
@@ -54,7 +54,7 @@ class ControlTaskAccess:
         answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", ask)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
-        return control.StopTaskReply(task=ended, message=what_follows(ended, service, clock.unix_ms()))
+        return control.StopTaskReply(task=ended, message=stop_message(ended, service, clock.unix_ms()))
 
     async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
         store = call.store
@@ -130,7 +130,7 @@ class ControlTaskAccess:
         return reply
 
     async def copy_from(self, request: control.CopyFromRequest, call: Call, send: Send) -> None:
-        task = call.entering(_running_task(call.store, request.target))
+        task = call.require_entry(_running_task(call.store, request.target))
         await call.audit(task)
         request.task_id = task.meta.id
         await call.forward_to(task.node_id, "CopyFrom", request, send)
@@ -139,17 +139,17 @@ class ControlTaskAccess:
         first: control.CopyToRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a copy must contain its target")
-        task = call.entering(_running_task(call.store, first.start.target))
+        task = call.require_entry(_running_task(call.store, first.start.target))
         await call.audit(task)
         first.start.task_id = task.meta.id
-        reply: control.CopyToReply = await call.forward_to(task.node_id, "CopyTo", begun(first, receive))
+        reply: control.CopyToReply = await call.forward_to(task.node_id, "CopyTo", with_first(first, receive))
         return reply
 
     async def forward(self, receive: Receive, call: Call, send: Send) -> None:
         first: control.ForwardInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a forwarded connection must contain its target")
-        task = call.entering(_running_task(call.store, first.start.target))
+        task = call.require_entry(_running_task(call.store, first.start.target))
         await call.audit(task)
         first.start.task_id, first.start.address = task.meta.id, task.address
 
@@ -158,7 +158,7 @@ class ControlTaskAccess:
                 output.connected = f"{task.app}/{task.meta.name}"
             await send(output)
 
-        await call.forward_to(task.node_id, "Forward", begun(first, receive), named)
+        await call.forward_to(task.node_id, "Forward", with_first(first, receive), named)
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
@@ -167,17 +167,17 @@ def _running_task(store: Store, target: str) -> objects.Task:
     return ready[0] if ready else lookup.running_task(store, target)
 
 
-def what_follows(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
+def stop_message(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
     """Returns a message that explains what the restart policy does about a task that has ended. Pure."""
     name = f"{task.app}/{task.meta.name}"
     how = f"{name} has stopped (exit code {task.status.exit_code})"
     if service is None or service.removing:
         return f"{how}; its service is being removed"
     if is_job(service.spec):
-        restart = None if succeeded(task) else after_failure(task, now_unix_ms)
+        restart = None if succeeded(task) else next_job_retry(task, now_unix_ms)
         none = "its job has no further try for it"
     else:
-        restart = after_end(task, now_unix_ms)
+        restart = next_restart(task, now_unix_ms)
         none = f"its restart policy asks for no other; `fairway restart {name}` starts one"
     if restart is None:
         return f"{how}; {none}"

@@ -9,7 +9,7 @@ import trio
 
 from daemon.access.call import Call
 from daemon.node.errors import Kind, Refused
-from daemon.node.rpc.relay import begun
+from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.server.api.control import views
 from daemon.server.api.log_relay import LogRelay
@@ -83,12 +83,12 @@ class ControlTasks:
             raise Refused("the first message of an exec must contain the command")
         store, start = call.store, first.start
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
-        start.task_id = call.entering(task, start.HasField("debug")).meta.id
+        start.task_id = call.require_entry(task, start.HasField("debug")).meta.id
         if start.HasField("debug"):
             check_debug(store, task)
             start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
         await call.audit(task)
-        await call.forward_to(task.node_id, "Exec", begun(first, receive), send)
+        await call.forward_to(task.node_id, "Exec", with_first(first, receive), send)
 
 
 def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:

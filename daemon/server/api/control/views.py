@@ -8,10 +8,10 @@ from typing import Any, TypeVar, cast
 
 from daemon.node.errors import Refused
 from daemon.state import lookup
-from daemon.state.budget import bounded, drain_waits
+from daemon.state.budget import drain_waits, has_budget
 from daemon.state.endpoints import endpoint_of
 from daemon.state.rehearsal import is_rehearsal
-from daemon.state.services import is_job, serving_wanted, volume_of
+from daemon.state.services import desired_running_count, is_job, volume_of
 from daemon.state.task_spec import size_with_spec, spec_of
 from daemon.state.tasks import ended, is_history, named_volumes, succeeded
 from net.addresses import ipv6_of
@@ -43,7 +43,7 @@ def service_view(store: Store, service: objects.Service) -> control.ServiceView:
         endpoint = endpoint_of(store, task)
         if endpoint is not None:
             view.endpoints.append(endpoint)
-    if bounded(service.spec):
+    if has_budget(service.spec):
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         tasks = store.table(objects.Task).by("service", service.meta.id)
         reasons.update(words for _, words in drain_waits(service, tasks, nodes))
@@ -205,7 +205,7 @@ def wanted_and_running(tasks: Iterable[objects.Task], services: Iterable[objects
     wanted = running = 0
     for service in services:
         its = by_service.get(service.meta.id, [])
-        wanted += serving_wanted(service, its)
+        wanted += desired_running_count(service, its)
         if not is_job(service.spec):
             running += sum(task.status.state == objects.TASK_STATE_RUNNING for task in its)
     return wanted, running

@@ -8,7 +8,7 @@ import trio
 
 from daemon.access.call import Call
 from daemon.node.errors import Refused
-from daemon.node.rpc.relay import begun
+from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.state import lookup
 from daemon.state.volume_release import is_being_released
@@ -36,7 +36,7 @@ class ControlVolumes:
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
         reply: messages.ImportVolumeReply = await call.forward_to(
-            volume.node_id, "ImportVolume", begun(passed, receive)
+            volume.node_id, "ImportVolume", with_first(passed, receive)
         )
         if volume.backup_status.awaited or volume.backup_status.loading:
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))

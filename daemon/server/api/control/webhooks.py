@@ -7,7 +7,7 @@ from copy import deepcopy
 import trio
 
 from daemon.access.call import Call
-from daemon.monitoring.webhooks.delivery import deliver, note
+from daemon.monitoring.webhooks.delivery import deliver, record_outcome
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import new_id
@@ -69,4 +69,4 @@ async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksRe
         answer = await deliver(call, webhook, Message(resolved=[ended]))
     result.delivered = not answer.problem
     result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.said)))
-    await note(call, webhook, answer.problem)
+    await record_outcome(call, webhook, answer.problem)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from daemon.agent.images.agent import ImageAgent
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.service import Receive, Send
-from daemon.workloads.images.blob_sending import BlobSending
+from daemon.workloads.images.blob_sending import BlobSender
 from proto import host_pb2 as host
 
 
 class ImagesApi:
-    def __init__(self, blobs: BlobSending, images: ImageAgent) -> None:
+    def __init__(self, blobs: BlobSender, images: ImageAgent) -> None:
         self._blobs = blobs
         self._images = images
 

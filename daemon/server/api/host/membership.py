@@ -7,7 +7,7 @@ from collections.abc import Callable
 from daemon.agent.session.connection import Leader
 from daemon.leader.context import VoterContext, require_voter
 from daemon.leader.node_certificates import sign_renewal
-from daemon.monitoring.doctor.raft_status import own_part
+from daemon.monitoring.doctor.raft_status import local_raft_status
 from daemon.network.sites.directory import Paths
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller, require_node
@@ -76,4 +76,4 @@ class MembershipApi:
 
     async def read_raft(self, _request: host.ReadRaftRequest, caller: Caller) -> host.RaftMember:
         voter = self._voter
-        return own_part(voter.member) if voter is not None else host.RaftMember(role="none")
+        return local_raft_status(voter.member) if voter is not None else host.RaftMember(role="none")

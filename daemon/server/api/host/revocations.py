@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from daemon.access.revocations import RETURNED_AT_ONCE_MAX, plan_return, revocation_key
+from daemon.access.revocations import RETURNED_AT_ONCE_MAX, plan_restore_revocations, revocation_key
 from daemon.leader.context import VoterContext, require_voter
 from daemon.node.errors import Refused
 from daemon.node.rpc.caller import Caller, require_node
@@ -25,7 +25,9 @@ class RevocationsApi:
         writer, key = voter.leading().writer, revocation_key(voter.store, voter.identity)
         node = voter.store.get(objects.Node, require_node(caller))
         trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
-        actors = await writer.commit(lambda draft: plan_return(draft, request.revocations, trusted, key), caller.actor)
+        actors = await writer.commit(
+            lambda draft: plan_restore_revocations(draft, request.revocations, trusted, key), caller.actor
+        )
         for actor in actors:
             logger.warning("%s is revoked again: %s remembers that it was", actor, caller.actor)
         return ReturnRevocationsReply()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.leader.context import VoterContext, require_voter
-from daemon.network.ingress.secret_server import give_secrets
+from daemon.network.ingress.secret_server import read_secrets
 from daemon.network.ingress.traffic import Traffic
 from daemon.node.rpc.caller import Caller, require_node
 from proto import http_pb2 as http
@@ -19,7 +19,7 @@ class RoutesApi:
         self, request: http.ReadProxySecretsRequest, caller: Caller
     ) -> http.ReadProxySecretsReply:
         voter = require_voter(self._voter)
-        return give_secrets(voter.store, voter.identity, require_node(caller), request, clock.unix_ms())
+        return read_secrets(voter.store, voter.identity, require_node(caller), request, clock.unix_ms())
 
     async def read_traffic(self, request: http.ReadTrafficRequest, caller: Caller) -> http.ReadTrafficReply:
         return await self._traffic.read(request)

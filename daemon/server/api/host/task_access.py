@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from daemon.node.errors import Refused
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Receive, Send
-from daemon.node.runtime_failures import refused
+from daemon.node.runtime_failures import as_refusal
 from daemon.server.api.port_forwarding import Forwarding
 from proto import hands_pb2 as hands
 from proto import objects_pb2 as objects
@@ -36,26 +36,26 @@ class TaskAccessApi:
         try:
             await self._runtime.signal(request.task_id, request.signal)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
         return hands.SignalTasksReply(tasks=[request.task_id])
 
     async def read_usage(self, request: hands.ReadUsageRequest, caller: Caller) -> hands.ReadUsageReply:
         try:
             return hands.ReadUsageReply(tasks=await usage_of(self._runtime, frozenset(request.task_ids)))
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def list_processes(self, request: hands.ListProcessesRequest, caller: Caller) -> hands.ListProcessesReply:
         try:
             return await processes_of(self._runtime, request.task_id)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def copy_from(self, request: hands.CopyFromRequest, caller: Caller, send: Send) -> None:
         try:
             await self._copying.copy_from(request, send)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def copy_to(self, receive: Receive, caller: Caller) -> hands.CopyToReply:
         first: hands.CopyToRequest | None = await receive()
@@ -71,7 +71,7 @@ class TaskAccessApi:
         try:
             return await self._copying.copy_to(first.start, archive)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error
 
     async def forward(self, receive: Receive, caller: Caller, send: Send) -> None:
         first: hands.ForwardInput | None = await receive()
@@ -80,4 +80,4 @@ class TaskAccessApi:
         try:
             await self._forwarding.serve(first.start, receive, send)
         except RuntimeFailure as error:
-            raise refused(error) from error
+            raise as_refusal(error) from error

@@ -10,8 +10,8 @@ from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Receive, Send
-from daemon.node.runtime_failures import refused
-from daemon.server.api.attach import serve_attach, serve_visit
+from daemon.node.runtime_failures import as_refusal
+from daemon.server.api.attach import serve_attach, serve_observer
 from daemon.server.api.debug import serve_debug
 from daemon.server.api.exec import serve_exec
 from daemon.server.api.log_search import LOG_BYTES_MAX, LOG_LINES_MAX, serve_search
@@ -25,7 +25,7 @@ from runtime.logs.searching import Searches
 from runtime.runtime import Runtime
 
 LOG_POLL_S = 0.1
-TASK_NEWS_S_MAX = 5.0  # the caller may learn of a task before its host does
+TASK_WAIT_S_MAX = 5.0  # the caller may learn of a task before its host does
 _STREAMS = {host.LOG_STREAM_BOTH: "", host.LOG_STREAM_STDOUT: "stdout", host.LOG_STREAM_STDERR: "stderr"}
 
 
@@ -54,7 +54,7 @@ class TasksApi:
 
     async def _log(self, request: host.ReadLogRequest) -> LogLines:
         """Opens a task's log. A follower waits, as it often arrives before the container or even the task does."""
-        news_by = trio.current_time() + TASK_NEWS_S_MAX
+        news_by = trio.current_time() + TASK_WAIT_S_MAX
         while True:
             try:
                 return self._runtime.read_log(request.task_id, follow=request.follow, choice=_choice(request))
@@ -62,7 +62,7 @@ class TasksApi:
                 task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
                 comes = trio.current_time() < news_by if task is None else not ended(task)
                 if not request.follow or not comes:
-                    raise refused(error) from error
+                    raise as_refusal(error) from error
             await trio.sleep(LOG_POLL_S)
 
     async def exec(self, receive: Receive, caller: Caller, send: Send) -> None:
@@ -71,14 +71,14 @@ class TasksApi:
             raise Refused("the first message of an exec must contain the command")
         if first.start.HasField("debug"):
             await serve_debug(self._debugging, first.start, receive, send)
-        elif first.start.attach and not self._awaits(first.start.task_id):
-            await serve_visit(self._runtime, first.start, receive, send)
+        elif first.start.attach and not self._awaits_attach(first.start.task_id):
+            await serve_observer(self._runtime, first.start, receive, send)
         elif first.start.attach:
             await serve_attach(self._runtime, self._attachments, self._knows, first.start, receive, send)
         else:
             await serve_exec(self._runtime, first.start, receive, send)
 
-    def _awaits(self, task_id: str) -> bool:
+    def _awaits_attach(self, task_id: str) -> bool:
         """Returns whether a task waits for its client to attach. A task that is still unknown is assumed to."""
         task = next((task for task in self._view.tasks if task.meta.id == task_id), None)
         return task is None or task.spec.container.attached

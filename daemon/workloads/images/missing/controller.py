@@ -15,7 +15,7 @@ from daemon.node.ids import new_id
 from daemon.state.draft import Draft, Plan
 from daemon.state.images import Importer
 from daemon.state.usage import check_quota
-from daemon.workloads.images.missing.plan import AGAIN_S_MAX, Try, next_due, settings_version, wanted_images
+from daemon.workloads.images.missing.plan import RETRY_S_MAX, PullAttempt, next_due, settings_version, wanted_images
 from daemon.workloads.images.pulls import ImagePulls, Progress
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -32,7 +32,7 @@ class _Queue:
     """Tracks the pull attempts of one tenant or app, whose images are pulled one at a time."""
 
     settings: object
-    tries: dict[str, Try] = field(default_factory=dict)
+    tries: dict[str, PullAttempt] = field(default_factory=dict)
 
 
 class MissingImageController:
@@ -75,11 +75,11 @@ class MissingImageController:
             else:
                 self._busy.add(importer)
                 nursery.start_soon(self._pull, importer, queue, name)
-        return min(waits_s, default=AGAIN_S_MAX)
+        return min(waits_s, default=RETRY_S_MAX)
 
     async def _pull(self, importer: Importer, queue: _Queue, name: str) -> None:
         before = queue.tries.get(name)
-        queue.tries[name] = attempt = Try.after(before, trio.current_time(), "")
+        queue.tries[name] = attempt = PullAttempt.after(before, trio.current_time(), "")
         try:
             await self._pulls.pull(importer, _LeaderWrites(self._voter, importer, name), name, False, Progress())
         except Refused as error:

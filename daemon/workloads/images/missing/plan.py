@@ -11,12 +11,12 @@ from proto import objects_pb2 as objects
 from proto.process.backoff import delay_after
 from raft.store import Store
 
-AGAIN_S_MIN = 15.0
-AGAIN_S_MAX = 900.0  # refused requests count against registries' rate limits too
+RETRY_S_MIN = 15.0
+RETRY_S_MAX = 900.0  # refused requests count against registries' rate limits too
 
 
 @dataclass
-class Try:
+class PullAttempt:
     """Records a failed pull and when to retry it."""
 
     next_s: float
@@ -24,8 +24,8 @@ class Try:
     failure: str
 
     @classmethod
-    def after(cls, before: Try | None, now_s: float, failure: str) -> Try:
-        wait_s = AGAIN_S_MIN if before is None else delay_after(2, before.wait_s, AGAIN_S_MAX)
+    def after(cls, before: PullAttempt | None, now_s: float, failure: str) -> PullAttempt:
+        wait_s = RETRY_S_MIN if before is None else delay_after(2, before.wait_s, RETRY_S_MAX)
         return cls(now_s + wait_s, wait_s, failure)
 
 
@@ -71,7 +71,7 @@ def unknown_images(service: objects.Service) -> Iterator[str]:
             yield init.image
 
 
-def next_due(wanted: list[str], tries: dict[str, Try], now_s: float) -> tuple[str | None, float]:
+def next_due(wanted: list[str], tries: dict[str, PullAttempt], now_s: float) -> tuple[str | None, float]:
     """Returns the image to pull now, or None and the seconds to wait."""
     waits = []
     for name in wanted:
@@ -79,4 +79,4 @@ def next_due(wanted: list[str], tries: dict[str, Try], now_s: float) -> tuple[st
         if before is None or before.next_s <= now_s:
             return name, 0.0
         waits.append(before.next_s - now_s)
-    return None, min(waits, default=AGAIN_S_MAX)
+    return None, min(waits, default=RETRY_S_MAX)

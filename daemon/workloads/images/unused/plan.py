@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from daemon.node.host.disk_space import CONDITION
 from daemon.state.draft import Draft
-from daemon.state.images import ImageScope, digests_of, scope_of, scopes_for, unneeded
+from daemon.state.images import ImageScope, digests_of, scope_of, scopes_for, unused_images
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
@@ -23,7 +23,7 @@ PRESSURE_UNUSED_MS_MIN = 3_600_000  # of what goes because a disk is full: it ma
 
 
 @dataclass(frozen=True)
-class Leaving:
+class RemovedImage:
     """Describes an image that is removed from the cluster."""
 
     name: str
@@ -31,14 +31,14 @@ class Leaving:
     why: str
 
 
-def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
+def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     """Records since when each image is unused, and removes those unused for `keep_days` (0 turns that off). If hosts
     report full disks, it also removes the longest unused one: one per round, since only its removal shows how much
     that frees."""
     store, now_unix_ms = draft.store, draft.now_unix_ms
     leaving = []
     images = list(store.table(objects.Image))
-    free = {image.meta.id for image in unneeded(store)}
+    free = {image.meta.id for image in unused_images(store)}
     used_last = _used_last(store) if free else {}
     since: dict[str, int] = {}
     for image in images:
@@ -71,7 +71,7 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[Leaving]:
     for image in images:
         if image.meta.id in going:
             draft.delete(image)
-            leaving.append(Leaving(image.meta.name, image.size_bytes, going[image.meta.id]))
+            leaving.append(RemovedImage(image.meta.name, image.size_bytes, going[image.meta.id]))
         elif image.unused_since_unix_ms != since.get(image.meta.id, 0):
             noted = draft.edit(image)
             noted.unused_since_unix_ms = since.get(image.meta.id, 0)

@@ -10,12 +10,12 @@ import trio
 import trio.testing
 
 from daemon.leader.distribution.host_state import HostStates
-from daemon.network.ingress.certificates.order_shares import HOUR_MS, ORDERS_AN_HOUR_MAX, OrderShares
+from daemon.network.ingress.certificates.order_shares import HOUR_MS, ORDERS_AN_HOUR_MAX, OrderScheduler
 from daemon.network.ingress.certificates.plan import plan_certificates
 from daemon.network.ingress.listing import is_served_by_others, list_routes
 from daemon.network.ingress.plan import ProxyView
 from daemon.network.ingress.route_names import RouteNames
-from daemon.network.ingress.validation import check_size, turn_of
+from daemon.network.ingress.validation import check_size, validation_lock
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.state.domains import check_app_domains
@@ -197,7 +197,7 @@ def test_one_tenant_cannot_use_up_the_orders_of_an_account():
             Certificate(meta={"name": f"{n}.{tenant}", "tenant": tenant}, issuer="acme", **fields) for n in range(count)
         ]
 
-    shares, renewal = OrderShares(), due("red", 1, chain_pem="issued")
+    shares, renewal = OrderScheduler(), due("red", 1, chain_pem="issued")
     first = shares.take(due("red", 500) + renewal + due("blue", 1), {"red", "blue"}, 0)
     assert first[:2] == renewal + due("blue", 1)
     later = [each for second in range(99) for each in shares.take(due("red", 500), {"red"}, second * 1000)]
@@ -219,7 +219,7 @@ def test_a_tenant_validates_one_change_at_a_time_and_holds_up_nobody_else(model)
     entered = []
 
     async def change(tenant):
-        async with turn_of(model.store, tenant):
+        async with validation_lock(model.store, tenant):
             entered.append(tenant)
             await trio.sleep_forever()
 

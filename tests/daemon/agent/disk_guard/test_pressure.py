@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from daemon.agent.disk_guard import pressure
-from daemon.agent.disk_guard.model import Amount, Level, Owned, Place, Snapshot, Verdict
-from daemon.agent.disk_guard.quota import GRACE_BYTES, QuotaJudge, to_report
+from daemon.agent.disk_guard.model import Amount, Level, Location, LocationInfo, Snapshot, Verdict
+from daemon.agent.disk_guard.quota import GRACE_BYTES, QuotaEnforcer, to_report
 from proto.disk_pb2 import DiskStop
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
@@ -17,12 +17,12 @@ OUTSIDE = "outside"
 Holds = Callable[[float], float]  # bytes, by the time
 
 
-def volume(name: str) -> Place:
-    return Place(DiskStop.PLACE_VOLUME, name)
+def volume(name: str) -> Location:
+    return Location(DiskStop.PLACE_VOLUME, name)
 
 
-def owned(*writers: str, began_empty: bool = False) -> Owned:
-    return Owned(Path("/"), Path("/"), "red", writers, "data", began_empty)
+def owned(*writers: str, began_empty: bool = False) -> LocationInfo:
+    return LocationInfo(Path("/"), Path("/"), "red", writers, "data", began_empty)
 
 
 def snapshot(at_s: float, size: int, held: Mapping[str, int], written: Mapping[str, int] | None = None) -> Snapshot:
@@ -42,7 +42,7 @@ def play(size: int, seconds: float, holders: Mapping[str, Holds]) -> tuple[dict[
         now = snapshot(at_s, size, held)
         if not history or pressure.has_moved(history[-1].level, now.level, pressure.step(history[-1].level)):
             places = {volume(name): owned() if name in stopped else owned(name) for name in held}
-            history = pressure.remembered(history, now, places)
+            history = pressure.with_snapshot(history, now, places)
             stopped |= {each.task_id: each for each in pressure.culprits(history, places)}
         at_s += min(pressure.poll_s(now.level), 10)
     return stopped, now.level.free.bytes
@@ -100,14 +100,14 @@ def test_a_task_is_not_blamed_for_what_a_restore_put_into_its_volume() -> None:
     history: list[Snapshot] = []
     for at_s, (held, writers) in enumerate([(0, ()), (990 * MIB, ()), (991 * MIB, ("db",))]):
         places = {volume("data"): owned(*writers)}
-        history = pressure.remembered(history, snapshot(at_s, GIB, {"data": held}), places)
+        history = pressure.with_snapshot(history, snapshot(at_s, GIB, {"data": held}), places)
     assert not pressure.culprits(history, places)
 
 
 @pytest.mark.parametrize("began_empty", [False, True])
 def test_a_place_that_is_full_when_first_measured_has_grown_only_if_it_began_empty(began_empty: bool) -> None:
     places = {volume("a"): owned("a", began_empty=began_empty)}
-    history = pressure.remembered([snapshot(0, GIB, {})], snapshot(1, GIB, {"a": GIB}), places)
+    history = pressure.with_snapshot([snapshot(0, GIB, {})], snapshot(1, GIB, {"a": GIB}), places)
     assert bool(pressure.culprits(history, places)) is began_empty
 
 
@@ -122,12 +122,12 @@ def test_of_the_tasks_that_share_a_volume_the_one_that_writes_is_stopped(
 def test_frequent_measurements_do_not_push_out_the_past() -> None:
     history, places = [snapshot(0, GIB, {"a": 0})], {volume("a"): owned("a")}
     for number in range(1, 900):
-        history = pressure.remembered(history, snapshot(number, GIB, {"a": number * MIB}), places)
+        history = pressure.with_snapshot(history, snapshot(number, GIB, {"a": number * MIB}), places)
     assert len(history) <= pressure.SNAPSHOTS_MAX + 1 and history[0].at_s < 500
 
 
 def test_over_its_quota_only_the_task_that_keeps_growing_is_stopped() -> None:
-    judge, places = QuotaJudge(), {volume(name): owned(name) for name in ("large", "grows")}
+    judge, places = QuotaEnforcer(), {volume(name): owned(name) for name in ("large", "grows")}
 
     def stopped(grows_bytes: int, room: int) -> list[str]:
         sizes = {volume("large"): Amount(GIB), volume("grows"): Amount(grows_bytes)}

@@ -43,7 +43,7 @@ def systems(used: int, whole: int = 100) -> list[FileSystem]:
 
 
 def left(items: list[Item], planned: GarbagePlan, file_system: int) -> int:
-    gone = {(each.item.kind, each.item.id) for each in planned.going}
+    gone = {(each.item.kind, each.item.id) for each in planned.removals}
     staying = [item for item in items if item.file_system == file_system and (item.kind, item.id) not in gone]
     return sum({part: size for item in staying for part, size in item.parts.items()}.values())
 
@@ -56,16 +56,16 @@ def test_it_never_takes_what_is_needed_and_says_what_it_is_short_of(
     before = {number: left(items, GarbagePlan([]), number) for number in (1, 2)}
     file_systems = [FileSystem(n, f"/{n}", (), before[n] + others, before[n] + 100) for n in (1, 2)]
     planned = garbage_plan.plan(file_systems, items, NOW, HIGH, LOW, asked)
-    assert not any(each.item.needed_by for each in planned.going)
-    assert len({(each.item.kind, each.item.id) for each in planned.going}) == len(planned.going)
+    assert not any(each.item.needed_by for each in planned.removals)
+    assert len({(each.item.kind, each.item.id) for each in planned.removals}) == len(planned.removals)
     for system in file_systems:
-        freed = sum(each.frees_bytes for each in planned.going if each.item.file_system == system.id)
+        freed = sum(each.frees_bytes for each in planned.removals if each.item.file_system == system.id)
         assert freed == before[system.id] - left(items, planned, system.id)
         target = system.size_bytes * LOW // 100
         if system.used_percent >= HIGH:
             assert system.used_bytes - freed <= target + planned.short_bytes.get(system.id, 0)
             if system.id in planned.short_bytes:
-                gone = {each.item.id for each in planned.going}
+                gone = {each.item.id for each in planned.removals}
                 needed = {p for each in items if each.needed_by and each.file_system == system.id for p in each.parts}
                 for item in items:
                     young = NOW - item.unused_unix_ms < PRESSURE_UNUSED_MS_MIN
@@ -73,7 +73,7 @@ def test_it_never_takes_what_is_needed_and_says_what_it_is_short_of(
                     useless = needed.issuperset(item.parts)
                     assert not mine or item.needed_by or young or useless or not item.by_pressure
         else:
-            assert not any(each.why == "disk" and each.item.file_system == system.id for each in planned.going)
+            assert not any(each.why == "disk" and each.item.file_system == system.id for each in planned.removals)
 
 
 @PATIENT
@@ -81,11 +81,11 @@ def test_it_never_takes_what_is_needed_and_says_what_it_is_short_of(
 def test_pressure_takes_the_longest_unused_first_and_stops_at_the_low_watermark(items: list[Item]) -> None:
     planned = garbage_plan.plan(systems(90), items, NOW, HIGH, LOW)
     for number in (1, 2):
-        taken = [each for each in planned.going if each.why == "disk" and each.item.file_system == number]
+        taken = [each for each in planned.removals if each.why == "disk" and each.item.file_system == number]
         ages = [each.item.unused_unix_ms for each in taken]
         assert ages == sorted(ages)
         if taken:
-            others = sum(each.frees_bytes for each in planned.going if each.item.file_system == number)
+            others = sum(each.frees_bytes for each in planned.removals if each.item.file_system == number)
             assert others - taken[-1].frees_bytes < 15  # without the last it was not enough
 
 
@@ -94,7 +94,7 @@ def item(kind: str, name: str, unused_ms: int = DAY_MS, needed_by: str = "", **p
 
 
 def names(planned: GarbagePlan) -> list[str]:
-    return [each.item.id for each in planned.going]
+    return [each.item.id for each in planned.removals]
 
 
 def test_nothing_goes_while_there_is_room() -> None:
@@ -109,7 +109,7 @@ def test_what_is_shared_with_what_is_needed_frees_nothing() -> None:
         item("image", "runs", 0, "a task", base=50),
     ]
     planned = garbage_plan.plan(systems(90), items, NOW, HIGH, LOW)
-    assert [(each.item.id, each.frees_bytes) for each in planned.going] == [("new", 20)]
+    assert [(each.item.id, each.frees_bytes) for each in planned.removals] == [("new", 20)]
     assert not planned.short_bytes.get(1)
 
 
@@ -117,7 +117,7 @@ def test_what_holds_the_disk_is_said() -> None:
     items = [item("image", "runs", 0, "tasks here need them", base=50), item("log", "l", 0, "their tasks run", l=3)]
     planned = garbage_plan.plan(systems(90), items, NOW, HIGH, LOW)
     assert planned.short_bytes[1] == 15
-    assert garbage_plan.what_holds(items, 1) == "images: tasks here need them; logs: their tasks run"
+    assert garbage_plan.format_retention_reasons(items, 1) == "images: tasks here need them; logs: their tasks run"
 
 
 def test_an_inode_shortage_counts_as_well() -> None:
@@ -144,7 +144,7 @@ def test_layers_below_containers_and_those_of_a_pull_in_progress_stay() -> None:
     assert all(each.needed_by for each in items_plan.image_items(seen, 1, (), (), {}, sure=True))
     seen = ImageSpace([], {"loose": 5}, NOW - DAY_MS, {}, False, ("fairway-1",))
     planned = garbage_plan.plan(systems(10), items_plan.image_items(seen, 1, (), (), {}, True), NOW, HIGH, LOW)
-    assert [(each.item.kind, each.why) for each in planned.going] == [("partial", "age")]
+    assert [(each.item.kind, each.why) for each in planned.removals] == [("partial", "age")]
 
 
 @PATIENT

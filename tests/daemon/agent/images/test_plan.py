@@ -27,14 +27,14 @@ def test_holders_come_first_and_near_ones_before_far_ones() -> None:
         node("nowhere"),
         node("gone", "a", objects.NODE_STATE_DOWN),
     ]
-    found = [each.meta.id for each in sources_plan.asked(nodes, {"far", "near", "down"}, "own")]
+    found = [each.meta.id for each in sources_plan.hosts_to_ask(nodes, {"far", "near", "down"}, "own")]
     assert found == ["near", "far", "down", "nowhere"], "one that is down has no part that could be had"
 
 
 def test_many_hosts_are_asked_as_few() -> None:
     nodes = [node(f"n{number}") for number in range(200)]
     holders = {f"n{number}" for number in range(50)}
-    lists = [sources_plan.asked(nodes, holders, f"n{number}") for number in range(100, 200)]
+    lists = [sources_plan.hosts_to_ask(nodes, holders, f"n{number}") for number in range(100, 200)]
     assert {len(each) for each in lists} == {sources_plan.HOLDERS_ASKED_MAX + sources_plan.OTHERS_ASKED_MAX}
     firsts = Counter(each[0].meta.id for each in lists)
     assert max(firsts.values()) <= 12, "all begin with the same holder"
@@ -77,4 +77,4 @@ def test_the_images_that_few_hosts_hold_are_fetched_first() -> None:
         return objects.Image(meta=objects.Meta(id=name), node_ids=[str(n) for n in range(holders)], size_bytes=size)
 
     images = [image("common", 3, 1), image("large", 1, 9), image("small", 1, 2)]
-    assert [each.meta.id for each in sources_plan.images_in_turn(images)] == ["small", "large", "common"]
+    assert [each.meta.id for each in sources_plan.fetch_order(images)] == ["small", "large", "common"]

@@ -13,8 +13,8 @@ import trio
 
 from daemon.agent.load import scraping
 from daemon.agent.load.prometheus_text import value_of
-from daemon.agent.load.scraping import Scraping, Source
-from daemon.state.services import key_of
+from daemon.agent.load.scraping import Scraper, Source
+from daemon.state.services import metric_key
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
@@ -86,12 +86,12 @@ def scrape(port: int, times: int, per_second: bool = False) -> list[ScrapedValue
     loads: list[ScrapedValue] = []
 
     async def main() -> None:
-        asked = Scraping(InsideTasks())
+        asked = Scraper(InsideTasks())
         for _ in range(times):
             await asked.run_once([source])
             load = TaskLoad(task_id="a")
-            asked.tell(load)
-            loads.extend(value for value in load.scraped if value.metric == key_of(wanted))
+            asked.add_values_to(load)
+            loads.extend(value for value in load.scraped if value.metric == metric_key(wanted))
 
     trio.run(main)
     return loads

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.identity.file_sealing import content_of, prepared, same_content
+from daemon.node.identity.file_sealing import content_of, prepare_file, same_content
 from daemon.node.identity.sealing import new_key
 from daemon.server.api.task_file_contents import read_contents
 from daemon.state.draft import Draft
@@ -25,7 +25,7 @@ CLUSTER = "cluster"
 
 
 def sealed(name: str, content: bytes, kind: objects.FileKind.ValueType = SECRET) -> objects.TaskFile:
-    return prepared(kind, "default", name, content, CLUSTER, KEY)
+    return prepare_file(kind, "default", name, content, CLUSTER, KEY)
 
 
 def using(name: str, kind: objects.FileKind.ValueType = SECRET, **fields: object) -> objects.ServiceSpec:

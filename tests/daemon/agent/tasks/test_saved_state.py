@@ -60,7 +60,7 @@ def test_an_end_that_no_leader_heard_is_told_again(
 
 def test_a_half_made_container_is_made_again_unless_it_may_have_run(tmp_path: Path) -> None:
     notes = SavedTaskState(tmp_path)
-    notes.note_making("a")
+    notes.note_creating("a")
     assert trio.run(reported, tmp_path, objects.TASK_STATE_PREPARING, [WITHOUT_PROCESS]).ready
     notes.note_starting("a")
     assert trio.run(reported, tmp_path, objects.TASK_STATE_PREPARING, [WITHOUT_PROCESS]).end_unseen

@@ -15,11 +15,11 @@ from daemon.leader.encryption.plan import (
     KEY_AGE_MS_DEFAULT,
     KEY_AGE_MS_MIN,
     Mode,
+    mode_of,
     next_epoch,
     plan_encryption,
     state_at_start,
     step,
-    way_of,
 )
 from daemon.leader.encryption.progress import encryption_reply
 from daemon.leader.reports.plan import plan_reports
@@ -105,7 +105,7 @@ class Cluster:
 
     @property
     def way(self) -> Mode:
-        return way_of(self.stored.encryption)
+        return mode_of(self.stored.encryption)
 
     def ask(self, **request: object) -> None:
         builder = transaction_of(
@@ -282,7 +282,7 @@ def test_what_is_refused() -> None:
 
 def test_a_new_cluster_that_is_to_encrypt_never_sends_in_the_clear() -> None:
     state = state_at_start(objects.NetworkSettings(encryption=WIREGUARD), 5)
-    assert way_of(state) == ON
+    assert mode_of(state) == ON
     assert state_at_start(objects.NetworkSettings(), 5) == objects.EncryptionState()
 
 

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from daemon.leader.liveness import plan as liveness_plan
-from daemon.leader.liveness.controller import IN_TURN_HOSTS, LivenessController
+from daemon.leader.liveness.controller import SWEEP_HOSTS, LivenessController
 from daemon.leader.liveness.plan import Limits, is_blind, plan_liveness
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -105,7 +105,7 @@ class Fleet:
 def test_judging_the_suspects_leaves_nothing_for_a_look_at_all_hosts(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("daemon.leader.liveness.controller.IN_TURN_HOSTS", 1)
+    monkeypatch.setattr("daemon.leader.liveness.controller.SWEEP_HOSTS", 1)
 
     async def main() -> None:
         chance, seen = random.Random(seed), set()
@@ -140,6 +140,6 @@ def test_a_calm_round_judges_few_hosts_however_many_are_up_or_down(monkeypatch: 
             real = liveness_plan._evaluate
             monkeypatch.setattr(liveness_plan, "_evaluate", lambda *given: judged.append(1) or real(*given))
             await fleet.liveness.work()
-            assert len(judged) <= IN_TURN_HOSTS
+            assert len(judged) <= SWEEP_HOSTS
 
     trio.run(main)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.liveness.plan import Limits, LivenessSignals, falling_silent, idle_wait_s, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, hosts_to_probe, idle_wait_s, plan_liveness
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
@@ -106,13 +106,13 @@ def test_who_falls_silent_is_asked_before_it_counts_as_down() -> None:
     model = ClusterModel(0)
     one_node(model, READY)
     signals = LivenessSignals({"node-a": 100.0}, 90.0)
-    assert falling_silent(model.store, signals, LIMITS, 101.4) == []
-    assert [node.meta.id for node in falling_silent(model.store, signals, LIMITS, 101.6)] == ["node-a"]
+    assert hosts_to_probe(model.store, signals, LIMITS, 101.4) == []
+    assert [node.meta.id for node in hosts_to_probe(model.store, signals, LIMITS, 101.6)] == ["node-a"]
     down = objects.Node()
     down.CopyFrom(next(iter(model.store.table(objects.Node))))
     down.state = DOWN
     model.apply(TransactionBuilder().update(down))
-    assert falling_silent(model.store, signals, LIMITS, 101.6) == []
+    assert hosts_to_probe(model.store, signals, LIMITS, 101.6) == []
 
 
 def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:

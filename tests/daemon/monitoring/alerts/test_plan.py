@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.monitoring.alerts import plan as alerts_plan
-from daemon.monitoring.alerts.log_lines import shown_line
+from daemon.monitoring.alerts.log_lines import sanitize_log_line
 from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
 from daemon.monitoring.alerts.problems import Problem
 from daemon.state.draft import Draft
@@ -69,5 +69,5 @@ def test_one_tenant_leaves_room_for_others() -> None:
 
 
 def test_log_lines_are_short_and_plain() -> None:
-    assert shown_line(b"\x1b[31mred\x1b[0m\x07\xff token=abc\r") == "red   token=***"
-    assert len(shown_line("é ".encode() * 100_000).encode()) < 310
+    assert sanitize_log_line(b"\x1b[31mred\x1b[0m\x07\xff token=abc\r") == "red   token=***"
+    assert len(sanitize_log_line("é ".encode() * 100_000).encode()) < 310

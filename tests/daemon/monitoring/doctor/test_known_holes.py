@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.node.host.vulnerabilities import known_holes
+from daemon.node.host.vulnerabilities import known_vulnerabilities
 from proto.doctor_pb2 import FINDING_LEVEL_WARNING
 
 DEBIAN_RUNC = "runc version 1.1.5+ds1\ncommit: 1.1.5+ds1-1+deb12u1\nspec: 1.0.2-dev\n"
@@ -37,7 +37,7 @@ DEBIAN_CONTAINERD = "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.
     ],
 )
 def test_known_holes_are_named(program: str, said: str, names: list[str]) -> None:
-    found = known_holes(program, said)
+    found = known_vulnerabilities(program, said)
     assert [each.level for each in found] == [FINDING_LEVEL_WARNING] * bool(names)
     for name in ("CVE-2025-31133", "CVE-2024-21626", "CVE-2024-25621"):
         assert (name in "".join(each.message for each in found)) == (name in names)

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from daemon.monitoring.events import archive as event_archive
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.database import EventFile
-from daemon.monitoring.events.filter import EventFilter, gaps, joined, newest_overlap
+from daemon.monitoring.events.filter import EventFilter, gaps, merge_spans, newest_overlap
 from daemon.monitoring.events.log import EventLog
 from proto import objects_pb2 as objects
 from raft.store import Change, Store
@@ -43,7 +43,7 @@ def test_spans_agree_with_sets() -> None:
 
     draw = random.Random(1).randrange
     for _ in range(300):
-        some, others = (joined((draw(30), draw(30)) for _ in range(draw(5))) for _ in range(2))
+        some, others = (merge_spans((draw(30), draw(30)) for _ in range(draw(5))) for _ in range(2))
         assert members(gaps(some, 20)) == set(range(1, 21)) - members(some)
         both, found = members(some) & members(others), newest_overlap(some, others)
         assert (found is None and not both) or (found[1] == max(both) and members([found]) <= both)

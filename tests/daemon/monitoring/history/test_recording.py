@@ -6,7 +6,7 @@ from collections import Counter
 
 from daemon.monitoring.history.recording import RouteRates, Ticks, lines_of
 from daemon.monitoring.history.series import DAY_TICKS, KEPT_TICKS, Key, Span
-from daemon.monitoring.history.summaries import KEEPERS, candidates, next_span
+from daemon.monitoring.history.summaries import SUMMARY_REPLICAS, candidates, next_span
 from daemon.state.pending_reasons import ZONE_LABEL
 from net.proxy.traffic import Counts
 from proto.history_pb2 import HISTORY_KIND_ROUTE
@@ -35,7 +35,7 @@ def test_rates_of_a_route_through_a_restart_of_the_proxy() -> None:
 
 def test_every_host_keeps_few_summaries_and_one_keeper_is_in_another_zone() -> None:
     nodes = [Node(meta={"id": f"{n:03}", "labels": {ZONE_LABEL: "b" if n % 5 == 0 else "a"}}) for n in range(100)]
-    keepers = {node.meta.id: candidates(node.meta.id, nodes)[:KEEPERS] for node in nodes}
+    keepers = {node.meta.id: candidates(node.meta.id, nodes)[:SUMMARY_REPLICAS] for node in nodes}
     assert all(keepers[node.meta.id][0].meta.labels != node.meta.labels for node in nodes)
     assert max(Counter(each.meta.id for both in keepers.values() for each in both).values()) <= 5
 

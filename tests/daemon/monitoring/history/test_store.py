@@ -14,7 +14,7 @@ import pytest
 from daemon.monitoring.history import store as stores
 from daemon.monitoring.history.encoding import pack_line, unpack_line
 from daemon.monitoring.history.series import DAY_TICKS, Key, Series, Span, span_over
-from daemon.monitoring.history.store import OWN, Choice, HistoryStore, Layout
+from daemon.monitoring.history.store import OWN, HistoryStore, Layout, LineFilter
 
 T0 = 20_000 * DAY_TICKS
 WEB = Key(0, "web")
@@ -32,7 +32,7 @@ def write(store: HistoryStore, ticks: range | list[int], value: Callable[[int], 
 
 def read(store: HistoryStore, start: int, end: int, width: int, which: int = 0) -> list[float | None]:
     span = span_over(T0 + start, T0 + end, width)
-    series = store.read(span, Choice())[0].get(WEB, {}).get("cpu", Series.empty(span))
+    series = store.read(span, LineFilter())[0].get(WEB, {}).get("cpu", Series.empty(span))
     return [None if math.isnan(each) else each for each in series.points()[which]]
 
 
@@ -121,7 +121,7 @@ def test_churn_is_bounded_in_lines_and_bytes(tmp_path: Path, monkeypatch: pytest
     for tick in range(0, 60 * 120, 60):
         keys = [*(Key(1, f"job-{tick}", str(slot)) for slot in range(25)), WEB]
         store.write(Span(T0 + tick, 1, 1), {key: {"cpu": Series.of_tick(T0 + tick, 1)} for key in keys})
-    assert len(store.read(Span(T0 + 59 * 120, 1, 120), Choice())[0]) == 30
+    assert len(store.read(Span(T0 + 59 * 120, 1, 120), LineFilter())[0]) == 30
     assert read(store, 55 * 120, 60 * 120, 60) == [1] * 10
     assert restarted(store).path.stat().st_size < 150_000
 

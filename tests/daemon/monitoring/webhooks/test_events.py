@@ -15,7 +15,7 @@ import trio.testing
 
 from daemon.monitoring.events.log import EventLog
 from daemon.monitoring.events.plan import events_of
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.events import WebhookSender, wants
 from daemon.monitoring.webhooks.formats import Envelope, request_for
 from daemon.monitoring.webhooks.http import post
@@ -153,7 +153,10 @@ def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: 
     answer = trio.run(post, receiver.url, b"{}", b"")
     assert "redirects (status 302), which is not followed" in answer.problem and not answer.again
     assert len(receiver.got) == 1
-    assert trio.run(post, receiver.url, b"{}", b"", "not {}".format) in (Answer("not 127.0.0.1"), Answer("not ::1"))
+    assert trio.run(post, receiver.url, b"{}", b"", "not {}".format) in (
+        DeliveryResult("not 127.0.0.1"),
+        DeliveryResult("not ::1"),
+    )
     assert len(receiver.got) == 1
     assert "cannot be used" in trio.run(post, f"http://{'a' * 70}/secret", b"{}", b"").problem
 

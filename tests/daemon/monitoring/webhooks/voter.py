@@ -7,8 +7,8 @@ from typing import Any
 
 import trio
 
-from daemon.monitoring.webhooks.alerts_plan import due, plan_notices, plan_taken
-from daemon.monitoring.webhooks.answer import Answer
+from daemon.monitoring.webhooks.alerts_plan import due, plan_delivered, plan_notices
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver
 from daemon.monitoring.webhooks.message import Message
 from daemon.server.api.control.objects import ControlObjects
@@ -71,7 +71,7 @@ class Leader:
         made = trio.run(lambda: create(self.context, meta=meta, sealed_url=url.encode(), **fields))
         return next(each for each in self.store.table(Webhook) if each.meta.id == made.meta.id)
 
-    def deliver(self, webhook: Webhook, message: Message | None = None) -> Answer:
+    def deliver(self, webhook: Webhook, message: Message | None = None) -> DeliveryResult:
         return trio.run(deliver, self.context, webhook, message or Message(firing=[alert()]))
 
     def put(self, *stored: Any) -> None:
@@ -89,6 +89,8 @@ class Leader:
         """What is due, which counts as sent from now on."""
         messages = list(due(self.store, webhook, self.model.now_unix_ms, repeat).messages)
         for message in messages:
-            if builder := transaction_of(plan_taken, Draft(self.store, self.model.now_unix_ms, str), webhook, message):
+            if builder := transaction_of(
+                plan_delivered, Draft(self.store, self.model.now_unix_ms, str), webhook, message
+            ):
                 self.model.apply(builder)
         return messages

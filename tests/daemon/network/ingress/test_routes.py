@@ -13,7 +13,7 @@ from daemon.agent.network.http_services import HttpServices
 from daemon.leader.distribution.host_state import HostStates
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.network.ingress.plan import ProxyView
-from daemon.network.ingress.secret_server import give_secrets
+from daemon.network.ingress.secret_server import read_secrets
 from daemon.network.ingress.validation import first_problem
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
@@ -152,7 +152,7 @@ def test_a_host_gets_only_what_its_proxy_needs(model):
     web, identity = model.service("web").meta.id, SimpleNamespace(cluster_id=cluster.meta.id, cluster_key=key)
     kinds, names = ProxySecret.Kind.values(), ("page", "unrelated", "ingress", web)
     asked = ReadProxySecretsRequest(secrets=[ProxySecret(kind=kind, id=name) for kind in kinds for name in names])
-    given = [give_secrets(model.store, identity, f"node-host-{number}", asked, 10**12).secrets for number in (1, 2, 3)]
+    given = [read_secrets(model.store, identity, f"node-host-{number}", asked, 10**12).secrets for number in (1, 2, 3)]
     assert [[each.id for each in one] for one in given] == [["page", "ingress", web], ["page", "ingress"], []]
     with pytest.raises(ValueError, match="names no node and no operator"):
         parse_peer(certificate_der(x509.load_pem_x509_certificate(given[0][-1].content)), cluster.meta.id)

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from daemon.access.rights import _common, actor_in_call
-from daemon.network.regions.peer_report import accepted
+from daemon.network.regions.peer_report import sanitized_report
 from daemon.network.regions.plan import SAMPLES_MAX, after_answer
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import CertificateAuthority, PeerIdentity, PeerKind
@@ -40,20 +40,20 @@ def report(**fields: object) -> RegionReport:
 )
 def test_a_peer_speaks_only_for_itself_and_within_bounds(fields: dict[str, object]) -> None:
     with pytest.raises(Refused):
-        accepted(REGION, report(**fields))
+        sanitized_report(REGION, report(**fields))
 
 
 def test_only_addresses_of_other_hosts_are_kept() -> None:
     given = ["127.0.0.1", "::ffff:127.0.0.1", "fe80::1", "0.0.0.0", "224.0.0.1", "a name", "198.18.0.1"]
     voters = [VoterAddress(host=each, api_port=7443, join_port=7445) for each in given]
-    kept = accepted(REGION, report(gateway_addresses=given, ingress_addresses=given, voters=voters))
+    kept = sanitized_report(REGION, report(gateway_addresses=given, ingress_addresses=given, voters=voters))
     assert kept.gateway_addresses == kept.ingress_addresses == [each.host for each in kept.voters] == ["198.18.0.1"]
 
 
 def test_fields_of_a_later_version_are_kept() -> None:
     later = b"\xc2\x3e\x03new"  # field 1000
     assert (
-        accepted(REGION, RegionReport.FromString(report().SerializeToString() + later))
+        sanitized_report(REGION, RegionReport.FromString(report().SerializeToString() + later))
         .SerializeToString()
         .endswith(later)
     )

@@ -133,10 +133,10 @@ def test_a_host_whose_node_is_gone_keeps_its_tunnel_until_it_leaves(tmp_path) ->
     agent = TunnelAgent(SimpleNamespace(key=new_private_key(), folder=tmp_path), paths, lambda: tunnel)
 
     async def main() -> None:
-        await agent._pass()
+        await agent._reconcile()
         view.apply(HostState(removed_keys=["node/n0"]))
         paths.follow()
-        await agent._pass()
+        await agent._reconcile()
         assert paths.own is None and tunnel.apply.called and not tunnel.remove.called
         await agent.remove()
 

@@ -18,13 +18,13 @@ from daemon.leader.orchestration.balancing.eviction import LEAVE_AFTER_MS, plan_
 from daemon.leader.orchestration.placement.queue import STARTING_A_HOST_MAX
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.node.host.conditions import (
-    BARRING,
+    BLOCKING,
     CLOCK,
     CONTAINERD,
     CPU,
     DISK,
+    EVICTING,
     FAILING,
-    LEAVING,
     MEMORY,
     PIDS,
     READ_ONLY,
@@ -109,7 +109,7 @@ def test_a_host_looks_at_itself(tmp_path: Path) -> None:
     )
     reports = Reports()
     agent = ConditionAgent(config, System(config), lambda: "", reports)
-    trio.run(agent.look)
+    trio.run(agent.poll)
     assert reports.first("192.0.2.1").conditions_changed
     assert not set(told(reports)) & {READ_ONLY, FAILING, CONTAINERD}
 
@@ -131,7 +131,7 @@ def test_a_read_only_or_failing_disk_is_reported(tmp_path: Path) -> None:
 
     def look() -> set[str]:
         reports = Reports()
-        trio.run(ConditionAgent(config, System(config), lambda: "", reports).look)
+        trio.run(ConditionAgent(config, System(config), lambda: "", reports).poll)
         return set(told(reports)) & {READ_ONLY, FAILING}
 
     volumes.mkdir()
@@ -178,14 +178,14 @@ def well(model: ClusterModel, host: str) -> None:
     model.apply(TransactionBuilder().update(node))
 
 
-@pytest.mark.parametrize("kind", sorted(BARRING))
+@pytest.mark.parametrize("kind", sorted(BLOCKING))
 def test_a_host_in_trouble_gets_no_tasks_until_it_is_over_and_why_is_true(kind: str) -> None:
     model = ClusterModel(1)
     troubled(model, "host-1", kind, 0)
     model.deploy(app_spec(web=service_spec(1)))
     model.settle()
     (task,) = model.alive()
-    assert task.status.message == f"no host fits: host-1 has {BARRING[kind][0]}"
+    assert task.status.message == f"no host fits: host-1 has {BLOCKING[kind][0]}"
     well(model, "host-1")
     model.settle()
     assert model.hosts() == ["host-1"]
@@ -246,7 +246,7 @@ def test_nothing_leaves_where_most_hosts_are_in_trouble_or_it_may_stay() -> None
     for host in ("host-1", "host-2", "host-3"):
         well(model, host)
     troubled(model, "host-3", CLOCK)
-    assert CLOCK not in LEAVING
+    assert CLOCK not in EVICTING
     evict(model, 20)
     assert Counter(model.hosts()) == before
 

@@ -10,7 +10,7 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -44,7 +44,7 @@ class Agent(ImageAgent):
     """One whose other hosts have the image, but for those in `without`; `asked` runs while they answer."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, without: set[str] | None = None) -> None:
-        self.images, self.view, self.room = Images(), HostView(), Room(85, 75)
+        self.images, self.view, self.room = Images(), HostView(), ImageSpace(85, 75)
         store: Any = self.images
         super().__init__(store, store, self.view, None, Reports(), self.room, "own")  # type: ignore[arg-type]
         self.asked: Callable[[], None] = lambda: None

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from daemon.node.host import saved_view
-from daemon.node.host.saved_view import JOURNAL_FILE, WHOLE_FILE, SavedView
+from daemon.node.host.saved_view import JOURNAL_FILE, SNAPSHOT_FILE, SavedView
 from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -50,10 +50,12 @@ def test_a_small_view_is_one_file_that_waits_for_a_leader(tmp_path: Path) -> Non
     assert SavedView(tmp_path).load() == []
     host = host_with_endpoints(tmp_path)
     host.told(HostState(removed_keys=["endpoint/1"]))
-    assert [(each.name, each.stat().st_mode & 0o777) for each in tmp_path.iterdir()] == [(WHOLE_FILE, 0o600)]
-    assert HostState.FromString((tmp_path / WHOLE_FILE).read_bytes()) == host.view.to_state()  # as older builds read it
+    assert [(each.name, each.stat().st_mode & 0o777) for each in tmp_path.iterdir()] == [(SNAPSHOT_FILE, 0o600)]
+    assert (
+        HostState.FromString((tmp_path / SNAPSHOT_FILE).read_bytes()) == host.view.to_state()
+    )  # as older builds read it
     assert (restored(tmp_path).to_state(), restored(tmp_path).complete) == (host.view.to_state(), False)
-    (tmp_path / WHOLE_FILE).write_bytes(b"\xff torn")
+    (tmp_path / SNAPSHOT_FILE).write_bytes(b"\xff torn")
     assert SavedView(tmp_path).load() == []
 
 
@@ -63,7 +65,7 @@ def test_a_large_view_is_written_whole_only_when_its_journal_is_as_large(tmp_pat
     for number in range(60):
         host.view.note_status("a", objects.TaskStatus(pid=number))
         host.told(HostState(put=[endpoint(number, ready=False)], digests={"part": number}))
-        wholes.add((tmp_path / WHOLE_FILE).read_bytes())
+        wholes.add((tmp_path / SNAPSHOT_FILE).read_bytes())
         assert restored(tmp_path).to_state() == host.view.to_state()
     assert 2 <= len(wholes) <= 4
     journal = (tmp_path / JOURNAL_FILE).stat()
@@ -89,7 +91,7 @@ def test_a_journal_does_not_count_for_a_state_that_an_older_build_wrote_later(tm
     host = host_with_endpoints(tmp_path)
     host.told(HostState(put=[endpoint(500)]))
     later = HostState(complete=True, revision=9, put=[endpoint(1)])
-    (tmp_path / WHOLE_FILE).write_bytes(later.SerializeToString())
+    (tmp_path / SNAPSHOT_FILE).write_bytes(later.SerializeToString())
     assert restored(tmp_path).to_state() == later
 
 

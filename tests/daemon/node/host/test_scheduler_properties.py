@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.node.host.conditions import BARRING, barring
+from daemon.node.host.conditions import BLOCKING, blocking_conditions
 from daemon.state.pending_reasons import Refusal
 from net.features import HOST_NETWORK
 from proto import objects_pb2 as objects
@@ -39,7 +39,7 @@ def test_no_plan_exceeds_what_a_host_has_or_a_service_allows(
             assert not bound or len({one.slot for one in here if one.service == task.service}) <= bound
             assert node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
             assert node.description.architecture == "amd64"
-            assert not barring(node)
+            assert not blocking_conditions(node)
             for constraint in task.spec.constraints:
                 assert (node.meta.labels.get("disk") == "a") == ("==" in constraint)
     for task, node in placed:
@@ -149,7 +149,7 @@ class World:
             node.state = objects.NODE_STATE_READY
         elif kind == "cordoned":
             node.availability = objects.AVAILABILITY_ACTIVE
-        elif kind in BARRING:
+        elif kind in BLOCKING:
             del node.conditions[:]
         elif kind.startswith("architecture"):
             node.description.architecture = "amd64"

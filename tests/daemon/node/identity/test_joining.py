@@ -20,9 +20,9 @@ from daemon.node.identity.certificates import certificate_der, parse_peer
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem, new_private_key, requested_key
 from daemon.node.join_port.frames import REPLY_BYTES_MAX, receive_frame, send_frame
-from daemon.node.join_port.limits import JoinLimits, Tally
+from daemon.node.join_port.limits import AttemptLimiter, JoinLimits
 from daemon.operations.join.client import join_cluster
-from daemon.operations.join.server import JoinServer, LeaderPlace
+from daemon.operations.join.server import JoinServer, LeaderEndpoint
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
@@ -45,7 +45,7 @@ def within_deadline(main: Callable[[], Awaitable[None]]) -> None:
 @asynccontextmanager
 async def join_port(cluster: SmallCluster, limits: JoinLimits | None = None, **options: Any) -> AsyncIterator[int]:
     """A leader's join port."""
-    place = LeaderPlace(cluster.identity.node_id, ADDRESS, 1)
+    place = LeaderEndpoint(cluster.identity.node_id, ADDRESS, 1)
     server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets(), limits, **options)
     async with trio.open_nursery() as nursery:
         yield await nursery.start(server.run, ADDRESS, 0)
@@ -190,7 +190,7 @@ def test_a_voter_that_does_not_lead_relays(tmp_path: Path) -> None:
         async with join_port(cluster) as leader_port, trio.open_nursery() as nursery:
             follower = await join(tmp_path / "follower", leader_port, cluster.token(objects.NODE_ROLE_VOTER))
             # The follower hears from "another address" than the leader's, as on real hosts.
-            place = LeaderPlace(cluster.identity.node_id, "localhost", leader_port)
+            place = LeaderEndpoint(cluster.identity.node_id, "localhost", leader_port)
             server = JoinServer(follower, unused, lambda: place, Sockets())
             port = await nursery.start(server.run, ADDRESS, 0)
             identity = await join(tmp_path / "third", port, cluster.token(), "third", "127.0.0.10")
@@ -204,12 +204,12 @@ def test_a_voter_that_does_not_lead_relays(tmp_path: Path) -> None:
     ("place", "words"),
     [
         (None, "no leader at the moment"),
-        (LeaderPlace("0" * 26, ADDRESS, 0), "choosing its leader"),  # its own port: a circle
-        (LeaderPlace("0" * 26, "localhost", 1), "cannot be reached from here"),
+        (LeaderEndpoint("0" * 26, ADDRESS, 0), "choosing its leader"),  # its own port: a circle
+        (LeaderEndpoint("0" * 26, "localhost", 1), "cannot be reached from here"),
     ],
 )
 def test_without_a_leader_in_reach_the_host_is_told(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: LeaderPlace | None, words: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: LeaderEndpoint | None, words: str
 ) -> None:
     monkeypatch.setattr("daemon.operations.join.client.ELECTION_WAIT_S_MAX", 0)
     cluster = SmallCluster(tmp_path / "first")
@@ -217,8 +217,8 @@ def test_without_a_leader_in_reach_the_host_is_told(
     async def main() -> None:
         async with trio.open_nursery() as nursery:
 
-            def leader() -> LeaderPlace | None:
-                return place and LeaderPlace(place.node_id, place.address, place.join_port or port)
+            def leader() -> LeaderEndpoint | None:
+                return place and LeaderEndpoint(place.node_id, place.address, place.join_port or port)
 
             server = JoinServer(cluster.identity, cluster.register, leader, Sockets())
             port = await nursery.start(server.run, ADDRESS, 0)
@@ -379,7 +379,7 @@ def _some_request() -> bytes:
 
 
 def test_wrong_tokens_are_forgotten_with_time_and_bounded() -> None:
-    counted = Tally(count_max=2, window_ms=1000, keys_max=2)
+    counted = AttemptLimiter(count_max=2, window_ms=1000, keys_max=2)
     counted.note("a", 0)
     assert counted.wait_ms("a", 0) == 0
     counted.note("a", 100)

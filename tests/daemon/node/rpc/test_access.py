@@ -160,7 +160,7 @@ class Served:
             gate = Gate(self.daemon.standing)
             async with (
                 port_server("127.0.0.1", self.port, credentials, gate, handlers, names),
-                unix_server(self.folder / "run" / "socket", Gate(self.daemon.local_standing), handlers, names),
+                unix_server(self.folder / "run" / "socket", Gate(self.daemon.local_access_context), handlers, names),
             ):
                 yield
             nursery.cancel_scope.cancel()

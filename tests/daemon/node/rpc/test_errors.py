@@ -10,7 +10,7 @@ import pytest
 from grpc.aio import AioRpcError, Metadata
 
 from daemon.node.errors import Kind, Refused
-from daemon.node.rpc.errors import abort, abort_as, is_removal, removal
+from daemon.node.rpc.errors import abort, abort_as, is_removal, removed_refusal
 from proto.process import grpc_trio
 from proto.process.grpc_trio import call
 from proto.rules.metadata import REFUSAL_CODE
@@ -36,7 +36,7 @@ def test_a_host_learns_of_its_removal_by_code_or_from_a_released_leader(
     assert is_removal(AioRpcError(status, Metadata(), trailing, details)) == removed
 
 
-@pytest.mark.parametrize("refused", [Refused("no such node", Kind.NOT_FOUND), removal()])
+@pytest.mark.parametrize("refused", [Refused("no such node", Kind.NOT_FOUND), removed_refusal()])
 def test_a_refusal_that_is_passed_on_stays_the_same(tmp_path: Path, refused: Refused) -> None:
     async def refuse(_request: bytes, context: Any) -> None:
         await abort(context, refused)

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from daemon.node.errors import Refused
-from daemon.operations.chaos.holder import Holding, held
+from daemon.operations.chaos.holder import FaultResources, hold_fault
 
 
 @pytest.mark.parametrize("daemon", ["hangs", "dies", "aborts"])
@@ -21,7 +21,7 @@ def test_no_process_keeps_the_descriptor(daemon: str) -> None:
         return bool(select.select([watched], [], [], 20)[0])
 
     async def main() -> None:
-        async with held(Holding(given, workers=1), 2_000 if daemon == "hangs" else 60_000) as process:
+        async with hold_fault(FaultResources(given, workers=1), 2_000 if daemon == "hangs" else 60_000) as process:
             if daemon == "dies":
                 await process.stdin.aclose()
             assert daemon == "aborts" or released()
@@ -35,7 +35,7 @@ def test_no_process_keeps_the_descriptor(daemon: str) -> None:
 
 def test_no_load_begins_outside_the_tasks_control_group(tmp_path: Path) -> None:
     async def main() -> None:
-        async with held(Holding(workers=1, groups=[tmp_path / "gone"]), 60_000):
+        async with hold_fault(FaultResources(workers=1, groups=[tmp_path / "gone"]), 60_000):
             pass
 
     with pytest.raises(Refused, match="did not begin"):

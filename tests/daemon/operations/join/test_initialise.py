@@ -20,7 +20,7 @@ from daemon.node.host.description import (
 from daemon.node.identity import tokens
 from daemon.node.identity.authority import open_authority
 from daemon.node.identity.certificates import PeerIdentity, PeerKind, certificate_der, load_certificate, parse_peer
-from daemon.node.identity.host_port import parse_place
+from daemon.node.identity.host_port import parse_host_port
 from daemon.node.identity.network_settings import complete, unique_local_prefix
 from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.node.identity.sealing import new_key
@@ -218,9 +218,9 @@ def test_own_addresses_are_known() -> None:
 def test_places(text: str, place: tuple[str, int] | None) -> None:
     if place is None:
         with pytest.raises(Refused, match="is not an address"):
-            parse_place(text, 7445)
+            parse_host_port(text, 7445)
     else:
-        assert parse_place(text, 7445) == place
+        assert parse_host_port(text, 7445) == place
 
 
 def test_names_and_labels() -> None:

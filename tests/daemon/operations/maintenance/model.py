@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from daemon.operations.maintenance import steps
-from daemon.operations.maintenance.plan import in_progress, may_start_program, plan_runs, question
+from daemon.operations.maintenance.plan import answer_key, in_progress, may_start_program, plan_runs
 from daemon.operations.maintenance.runs import chosen_nodes, create_run, open_runs, steer
-from daemon.operations.maintenance.safety import Consensus
+from daemon.operations.maintenance.safety import VoterHealth
 from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_update_node
 from proto import control_pb2 as control
@@ -77,8 +77,8 @@ class Maintained(ClusterModel):
             if unix_ms <= self.now_unix_ms:
                 del self._back_unix_ms[name]
                 self.change_node(name, state=READY)
-        answers = {question(run, host): self._answer(run, host) for run, host in in_progress(open_runs(self.store))}
-        consensus = Consensus(self.leader_id, self.voters, self._healthy())
+        answers = {answer_key(run, host): self._answer(run, host) for run, host in in_progress(open_runs(self.store))}
+        consensus = VoterHealth(self.leader_id, self.voters, self._healthy())
         self.change(lambda draft: plan_runs(draft, consensus, answers))
 
     def tick(self) -> None:
@@ -107,7 +107,7 @@ class Maintained(ClusterModel):
         return frozenset(each for each in self.voters if self.nodes[each].state == READY)
 
     def _answer(self, run: Maintenance, host: Any) -> steps.Answer:
-        step, key = step_of(host), question(run, host)
+        step, key = step_of(host), answer_key(run, host)
         if host.node_id not in self.nodes or self.nodes[host.node_id].state != READY:
             return "it does not answer"
         if step == steps.HAND_OVER and host.node_id == self.leader_id:
@@ -116,7 +116,7 @@ class Maintained(ClusterModel):
             return self.verified
         if key in self._programs:
             return self._programs[key]
-        if not may_start_program(self.store, run, host, Consensus(self.leader_id, self.voters, self._healthy())):
+        if not may_start_program(self.store, run, host, VoterHealth(self.leader_id, self.voters, self._healthy())):
             return ProgramStatus(state=ProgramStatus.STATE_NOT_STARTED)
         self.ran.append((host.name, step_text(step)))
         status = self._programs[key] = ProgramStatus(

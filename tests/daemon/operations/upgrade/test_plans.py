@@ -11,11 +11,11 @@ from daemon.leader.feature_level.plan import next_level
 from daemon.leader.liveness.plan import Limits, LivenessSignals, plan_liveness
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.node.errors import Refused
-from daemon.operations.maintenance.safety import Consensus, host_obstacles
+from daemon.operations.maintenance.safety import VoterHealth, host_obstacles
 from daemon.operations.upgrade.admission import admit_package
 from daemon.operations.upgrade.health import problem
 from daemon.state.draft import Draft
-from daemon.state.images import unneeded
+from daemon.state.images import unused_images
 from proto import objects_pb2 as objects
 from proto.control_pb2 import LocalStatusReply as Status
 from proto.formats.packages import signed_text
@@ -66,11 +66,11 @@ def test_workers_get_a_package_while_its_run_is_open(state: int, kept: bool) -> 
     model.apply(TransactionBuilder().create(Maintenance(meta=META, spec=spec, state=state)))
     model.apply(TransactionBuilder().create(objects.Image(meta=META, manifest_digest=DIGEST)))
     assert may_read(model.store, "a worker", DIGEST) == kept
-    assert all(image.manifest_digest != DIGEST for image in unneeded(model.store)) == kept
+    assert all(image.manifest_digest != DIGEST for image in unused_images(model.store)) == kept
 
 
 def test_voters_are_upgraded_one_at_a_time() -> None:
-    five, spec = Consensus("a", frozenset("abcdx"), frozenset("abcdx")), MaintenanceSpec(package={"name": "a.deb"})
+    five, spec = VoterHealth("a", frozenset("abcdx"), frozenset("abcdx")), MaintenanceSpec(package={"name": "a.deb"})
     assert list(host_obstacles(objects.Node(meta=META), spec, {}, five, ["b"]))
     assert not list(host_obstacles(objects.Node(meta=META), spec, {}, five, ["a worker"]))
 

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.node.errors import Refused
-from daemon.node.host.conditions import BARRING
+from daemon.node.host.conditions import BLOCKING
 from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.quotas import plan_set_quota
@@ -117,7 +117,7 @@ def change(model: ClusterModel, operation: str, app: str, number: int, drawn: Dr
         case "activate":
             model.change_node(host, availability=objects.AVAILABILITY_ACTIVE)
         case "trouble":
-            kind = sorted(BARRING)[number % len(BARRING)]
+            kind = sorted(BLOCKING)[number % len(BLOCKING)]
             well(model, host)
             model.change_node(host, conditions=[objects.NodeCondition(kind=kind, since_unix_ms=model.now_unix_ms)])
         case "well":

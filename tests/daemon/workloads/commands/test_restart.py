@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from daemon.node.errors import Refused
-from daemon.server.api.control.task_access import what_follows
+from daemon.server.api.control.task_access import stop_message
 from daemon.server.api.inspect import inspect
 from daemon.state.draft import Draft
 from daemon.workloads.commands.restart import RESTARTED, plan_restart
@@ -95,7 +95,7 @@ def test_a_stop_says_what_the_restart_policy_does(
     task = model.tasks("web")[0]
     task.status.state, task.status.exit_code = objects.TASK_STATE_EXITED, exit_code
     task.status.started_unix_ms, task.status.finished_unix_ms = 1_000, 100_000
-    assert words in what_follows(task, model.service("web"), 100_000)
+    assert words in stop_message(task, model.service("web"), 100_000)
 
 
 def test_inspect_gives_whole_objects_without_what_is_secret() -> None:

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from daemon.state.services import as_tasks_see
+from daemon.state.services import task_relevant_spec
 from daemon.workloads.deploy.diff import spec_changes
 from proto import objects_pb2 as objects
 
@@ -61,7 +61,7 @@ def test_every_field_that_tasks_see_has_words(part: str) -> None:
     for field in message(objects.ServiceSpec()).DESCRIPTOR.fields:
         before, after = objects.ServiceSpec(), objects.ServiceSpec()
         fill(message(after), field)
-        seen = as_tasks_see(before) != as_tasks_see(after)
+        seen = task_relevant_spec(before) != task_relevant_spec(after)
         if seen and field.name not in _NEVER_COMPARED and spec_changes(before, after)[0] == ["its settings changed"]:
             silent.append(field.name)
     assert not silent

@@ -8,7 +8,7 @@ import pytest
 
 from daemon.node.config.sections import Config
 from daemon.node.errors import Refused
-from daemon.state.permissions import Asker, asks, refused
+from daemon.state.permissions import Requester, refused, required_access
 from daemon.workloads.commands.own_folders import mount_warnings
 from daemon.workloads.deploy.implied_permissions import check_debug
 from proto import objects_pb2 as objects
@@ -138,11 +138,11 @@ def test_every_spelling_of_a_receiver_on_a_host_needs_the_permission(address: st
 
 @pytest.mark.parametrize("path", ["/etc/ssl/logs/../private/key", "/etc/ssl/logs/a://../../private/key"])
 def test_a_certificate_for_logs_cannot_leave_its_allowed_folder(path: str) -> None:
-    asked = asks(logging_to("tcp+tls://192.0.2.2", **{"syslog-tls-key": path}).container)
+    asked = required_access(logging_to("tcp+tls://192.0.2.2", **{"syslog-tls-key": path}).container)
     permissions = [
         Permission(kind="KIND_LOG_RECEIVER", **each) for each in ({"limit": True}, {"value": "/etc/ssl/logs"})
     ]
-    assert refused(asked, Asker("default", "shop", "web"), "node", None, permissions)
+    assert refused(asked, Requester("default", "shop", "web"), "node", None, permissions)
 
 
 def test_debugging_among_the_processes_of_the_host_needs_the_capability() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.state.draft import Draft
 from daemon.workloads.commands.jobs import plan_run_once
 from daemon.workloads.deploy.plan import plan_deploy
-from daemon.workloads.deploy.repeated import as_first
+from daemon.workloads.deploy.repeated import original_reply
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
@@ -36,13 +36,13 @@ def test_a_deploy_that_is_repeated_is_followed_like_the_first() -> None:
     second, again, same_revision = ask()
     assert revision == same_revision and again.generation == stored.generation + 1
     assert {change.action for change in second.changes} == {Change.UNCHANGED}
-    told, generation = as_first(model.store, second, again, revision)
+    told, generation = original_reply(model.store, second, again, revision)
     assert generation == stored.generation == 2
     assert [(each.service, each.action) for each in told.changes] == [
         (each.service, each.action) for each in first.changes
     ]
     model.deploy(app_spec(web=service_spec(3)))
-    assert as_first(model.store, second, again, revision)[1] < model.service("web").deployed
+    assert original_reply(model.store, second, again, revision)[1] < model.service("web").deployed
 
 
 def test_a_task_that_runs_once_is_made_once() -> None:

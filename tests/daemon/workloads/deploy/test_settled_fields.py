@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from google.protobuf.descriptor import Descriptor
 
-from daemon.workloads.deploy.spec_resolution import SETTLED_FIELDS
+from daemon.workloads.deploy.spec_resolution import LEADER_FIELDS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.app import NETWORK, VOLUME
@@ -50,7 +50,7 @@ def targets(table: Table, before: str) -> Iterator[str]:
 
 def test_every_field_of_an_app_has_a_row_or_is_cleared() -> None:
     known = {*targets(SERVICE, "services."), *targets(NETWORK, "networks."), *targets(VOLUME, "volumes.")}
-    known |= WITHOUT_A_ROW | {f"services.{path}" for path in SETTLED_FIELDS}
+    known |= WITHOUT_A_ROW | {f"services.{path}" for path in LEADER_FIELDS}
     fields = leaves(control.AppSpec.DESCRIPTOR)
     assert [path for path in fields if not any(f"{path}.".startswith(f"{each}.") for each in known)] == []
 

@@ -12,7 +12,7 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
-from daemon.node.host.disk_space import Room
+from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.view import HostView
 from daemon.workloads.images.offers import HOSTS_MAX, Offers
 from proto import host_pb2 as host
@@ -101,7 +101,7 @@ def test_a_host_reads_offered_layers_once_and_keeps_them_only_with_their_image(
             async def FindBlobs(self, request: host.FindBlobsRequest, timeout: float) -> host.FindBlobsReply:
                 return host.FindBlobsReply(held=request.digests)
 
-        view, room = HostView(), Room(0 if outcome == "no room" else 100, 0)
+        view, room = HostView(), ImageSpace(0 if outcome == "no room" else 100, 0)
         room.folders = [tmp_path]
         leader = objects.Node(meta=objects.Meta(id="leader"), api_port=1)
         view.apply(host.HostState(put=[host.HostItem(key="node/leader", node=leader)]))

@@ -8,7 +8,7 @@ from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.images import SHARED, find_image
 from daemon.workloads.images import plan as image_plan
-from daemon.workloads.images.missing.plan import AGAIN_S_MAX, AGAIN_S_MIN, Try, next_due, wanted_images
+from daemon.workloads.images.missing.plan import RETRY_S_MAX, RETRY_S_MIN, PullAttempt, next_due, wanted_images
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.plans import run_plan
@@ -93,12 +93,12 @@ def test_what_services_lack_is_pulled_unless_they_say_never(images: Images) -> N
 
 
 def test_an_image_that_does_not_come_is_asked_for_ever_more_rarely() -> None:
-    tries: dict[str, Try] = {}
+    tries: dict[str, PullAttempt] = {}
     assert next_due(["a", "b"], tries, 0.0) == ("a", 0.0)
-    tries["a"] = Try.after(None, 0.0, "no")
+    tries["a"] = PullAttempt.after(None, 0.0, "no")
     assert next_due(["a", "b"], tries, 1.0) == ("b", 0.0)
-    assert next_due(["a"], tries, 1.0) == (None, AGAIN_S_MIN - 1.0)
-    assert next_due(["a"], tries, AGAIN_S_MIN) == ("a", 0.0)
+    assert next_due(["a"], tries, 1.0) == (None, RETRY_S_MIN - 1.0)
+    assert next_due(["a"], tries, RETRY_S_MIN) == ("a", 0.0)
     for _ in range(20):
-        tries["a"] = Try.after(tries["a"], 0.0, "no")
-    assert tries["a"].wait_s == AGAIN_S_MAX
+        tries["a"] = PullAttempt.after(tries["a"], 0.0, "no")
+    assert tries["a"].wait_s == RETRY_S_MAX

@@ -167,7 +167,7 @@ class _Listeners:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    def look(self) -> frozenset[Listener]:
+    def scan(self) -> frozenset[Listener]:
         return frozenset(self._host.kernel.listeners)
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 from grpc import ChannelConnectivity as State
 
-from daemon.node.identity.host_port import parse_place
+from daemon.node.identity.host_port import parse_host_port
 from tests.simulated.world.wires.calls import AsyncCall, BlockingMethod, Call, RetryPolicy
 from tests.simulated.world.wires.http2 import Connection, Credentials, seconds_of
 from tests.simulated.world.wires.tcp import Dial, End, Owner
@@ -33,7 +33,7 @@ class Channel:
         self.calls: dict[Call, None] = {}
         self.retry_policies = _retry_policies(self.options.get("grpc.service_config", "{}"))
         self._target, self._credentials = target, credentials
-        self._place = (None, target.removeprefix("unix:")) if target.startswith("unix:") else parse_place(target, 0)
+        self._place = (None, target.removeprefix("unix:")) if target.startswith("unix:") else parse_host_port(target, 0)
         self._queued: list[Call] = []
         self._dial: Dial | None = None  # of the try that is under way
         self._connection: Connection | None = None

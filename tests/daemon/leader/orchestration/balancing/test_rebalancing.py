@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from daemon.leader.orchestration.balancing.rebalance import GIVEN_UP_MS
+from daemon.leader.orchestration.balancing.rebalance import FAILED_MOVE_BACKOFF_MS
 from daemon.node.errors import Refused
 from daemon.state.migration import READY_MS_MAX
 from proto import control_pb2 as control
@@ -209,7 +209,7 @@ def test_a_move_that_fails_does_no_harm_and_is_not_tried_again_for_a_while(how: 
     model.fails = model.unready = lambda task: False
     model.change_node("host-3", availability=objects.AVAILABILITY_ACTIVE)
     assert not ask(model).moves
-    model.now_unix_ms += GIVEN_UP_MS
+    model.now_unix_ms += FAILED_MOVE_BACKOFF_MS
     assert len(ask(model).moves) == 2
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from daemon.node.host.conditions import BARRING, CPU
+from daemon.node.host.conditions import BLOCKING, CPU
 from net.features import HOST_NETWORK
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB
@@ -26,7 +26,7 @@ def _node(draw: st.DrawFn, number: int) -> objects.Node:
         availability=[objects.AVAILABILITY_ACTIVE, objects.AVAILABILITY_CORDONED][draw(mostly)],
         state=[objects.NODE_STATE_READY, objects.NODE_STATE_DOWN][draw(mostly)],
         network=objects.NodeNetwork(block="10.112.1.0/" + draw(st.sampled_from(["24", "29"]))),
-        conditions=[objects.NodeCondition(kind=draw(st.sampled_from([CPU, *BARRING]))) for _ in range(draw(mostly))],
+        conditions=[objects.NodeCondition(kind=draw(st.sampled_from([CPU, *BLOCKING]))) for _ in range(draw(mostly))],
         description=objects.NodeDescription(
             architecture=["amd64", "arm64"][draw(mostly)],
             cpu_millis=draw(st.integers(1, 4)) * 1000,

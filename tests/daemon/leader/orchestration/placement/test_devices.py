@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.leader.orchestration.placement.devices import DeviceStock, offer_of
+from daemon.leader.orchestration.placement.devices import DeviceInventory, offer_of
 from daemon.leader.orchestration.placement.explain import why
 from proto import objects_pb2 as objects
 from proto import why_pb2
@@ -25,7 +25,7 @@ def node_with(*devices: objects.HostDevice) -> objects.Node:
 
 
 def allotted(devices: list[objects.HostDevice], *requests: Request) -> list[str] | None:
-    found = DeviceStock({0: offer_of(node_with(*devices))}).allot(0, requests)
+    found = DeviceInventory({0: offer_of(node_with(*devices))}).allot(0, requests)
     return None if found is None else [each.name for each in found]
 
 
@@ -66,7 +66,7 @@ def test_a_request_that_may_have_any_does_not_take_what_another_needs() -> None:
 
 def test_shared_devices_go_to_as_many_as_they_may_and_the_least_used_first() -> None:
     devices = [device(FUSE, "a", tasks_max=2), device(FUSE, "b", tasks_max=2), device(GPU, "any", tasks_max=0)]
-    stock = DeviceStock({0: offer_of(node_with(*devices))})
+    stock = DeviceInventory({0: offer_of(node_with(*devices))})
     given = []
     for number in range(5):
         found = stock.allot(0, [Request(kind=FUSE, count=1), Request(kind=GPU, count=1)])
@@ -80,7 +80,7 @@ def test_shared_devices_go_to_as_many_as_they_may_and_the_least_used_first() -> 
 
 
 def test_what_is_held_under_one_name_is_not_given_away_under_another() -> None:
-    stock = DeviceStock({0: offer_of(node_with(*GPUS))})
+    stock = DeviceInventory({0: offer_of(node_with(*GPUS))})
     held = [objects.AllottedDevice(kind=GPU, name=GPUS[1].name, units=GPUS[1].units)]
     stock.hold(0, objects.Task(meta=objects.Meta(id="t")), held)
     assert stock.allot(0, [Request(kind=GPU, names=["0"])]) is None
@@ -91,7 +91,7 @@ def test_what_is_held_under_one_name_is_not_given_away_under_another() -> None:
 
 
 def test_a_held_device_stays_held_when_its_files_get_other_names() -> None:
-    stock = DeviceStock({0: offer_of(node_with(device(GPU, "0", "/dev/new"), device(GPU, "x", "/dev/old")))})
+    stock = DeviceInventory({0: offer_of(node_with(device(GPU, "0", "/dev/new"), device(GPU, "x", "/dev/old")))})
     held = [objects.AllottedDevice(kind=GPU, name="0", units=["/dev/old"])]
     stock.hold(0, objects.Task(meta=objects.Meta(id="t")), held)
     assert stock.allot(0, [Request(kind=GPU, names=["0"])]) is None

@@ -7,10 +7,10 @@ from collections.abc import Collection
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.leader.orchestration.placement.preemption import Preemption, Room, Spare
+from daemon.leader.orchestration.placement.preemption import Preemption, PreemptionPlan, Spare
 from daemon.leader.orchestration.placement.priority import Precedences
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.state.budget import Standing, standing_of
+from daemon.state.budget import BudgetStatus, budget_status
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
@@ -81,7 +81,7 @@ class Scene:
     def priority(self, task: objects.Task) -> int:
         return self.services[task.service_id].spec.precedence.priority
 
-    def make_room(self) -> Room | None:
+    def make_room(self) -> PreemptionPlan | None:
         scheduler = Scheduler(self.nodes, self.there)
         precedences = Precedences(self.services.get, self.services.values())
         preemption = Preemption(scheduler, self.there, precedences, self.spares.__getitem__)
@@ -209,9 +209,9 @@ def _bounded(model: ClusterModel) -> list[objects.Service]:
     return [service for service in model.store.table(objects.Service) if service.spec.HasField("disruption_budget")]
 
 
-def _standing(model: ClusterModel, service: objects.Service) -> Standing:
+def _standing(model: ClusterModel, service: objects.Service) -> BudgetStatus:
     tasks = [task for task in model.tasks() if task.service_id == service.meta.id]
-    return standing_of(service, tasks, {node.meta.id: node for node in model.store.table(objects.Node)})
+    return budget_status(service, tasks, {node.meta.id: node for node in model.store.table(objects.Node)})
 
 
 def _updating(model: ClusterModel, service: objects.Service) -> bool:

@@ -15,14 +15,14 @@ from daemon.leader.orchestration.services.autoscale import (
     TOLERANCE,
     Decision,
     History,
+    apply_decision,
     ask,
-    changed,
     decide,
     needed,
 )
-from daemon.leader.orchestration.services.autoscale_loads import Load, Measure, Smoothed, loads_of
+from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, Measure, loads_of
 from daemon.leader.orchestration.services.canary import value_in
-from daemon.state.services import key_of
+from daemon.state.services import metric_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 
@@ -194,15 +194,18 @@ def test_only_news_are_stored() -> None:
     made = service(1, 10, 2)
     loads = [load([10, 10])]
     steady = Decision(2, State.STATE_STEADY, "steady")
-    after = changed(made, steady, loads, 1_000_000)
+    after = apply_decision(made, steady, loads, 1_000_000)
     assert after is not None and after.autoscaling.loads[0].percent == 100 and not after.autoscaling.changed_unix_ms
-    assert changed(after, steady, loads, 2_000_000) is None
-    assert changed(after, steady, [load([10.2, 10.2])], 2_000_000) is None
-    assert changed(after, steady, [load([13, 13])], 1_030_000) is None
-    assert changed(after, steady, [load([13, 13])], 1_060_000) is not None
+    assert apply_decision(after, steady, loads, 2_000_000) is None
+    assert apply_decision(after, steady, [load([10.2, 10.2])], 2_000_000) is None
+    assert apply_decision(after, steady, [load([13, 13])], 1_030_000) is None
+    assert apply_decision(after, steady, [load([13, 13])], 1_060_000) is not None
     waiting = Decision(2, State.STATE_WAITING, "waits")
-    assert changed(after, waiting, loads, 1_005_000) is None and changed(after, waiting, loads, 1_010_000) is not None
-    scaled = changed(after, Decision(4, State.STATE_SCALED, "much to do"), loads, 1_000_001)
+    assert (
+        apply_decision(after, waiting, loads, 1_005_000) is None
+        and apply_decision(after, waiting, loads, 1_010_000) is not None
+    )
+    scaled = apply_decision(after, Decision(4, State.STATE_SCALED, "much to do"), loads, 1_000_001)
     assert scaled is not None and scaled.spec.replicas == 4 and scaled.autoscaling.changed_unix_ms == 1_000_001
     assert (scaled.autoscaling.replicas_before, scaled.autoscaling.replicas_after) == (2, 4)
 
@@ -237,7 +240,7 @@ def test_loads_are_of_slots_and_of_tasks_that_serve() -> None:
 
 
 def test_loads_are_smoothed_and_forgotten() -> None:
-    smoothed = Smoothed()
+    smoothed = LoadSmoother()
     now = smoothed.take({"a": TaskLoad(cpu_millis=0, cpu_known=True)}, 0.0)
     assert now["a"].cpu_millis == 0
     now = smoothed.take({"a": TaskLoad(cpu_millis=1000, cpu_known=True)}, 3.0)
@@ -248,7 +251,7 @@ def test_loads_are_smoothed_and_forgotten() -> None:
     assert smoothed.take({}, 60.0) == {}
     gauge, counter = (objects.ScrapedMetric(name="x", per_second=growing) for growing in (False, True))
     for value in (0.0, 100.0):
-        scraped = [ScrapedValue(metric=key_of(metric), known=True, value=value) for metric in (gauge, counter)]
+        scraped = [ScrapedValue(metric=metric_key(metric), known=True, value=value) for metric in (gauge, counter)]
         now = smoothed.take({"b": TaskLoad(scraped=scraped)}, 61.0 + value / 50)
     assert value_in(now["b"], gauge) == 100 and 10 < (value_in(now["b"], counter) or 0) < 50
     assert smoothed.take({"a": TaskLoad(cpu_millis=7, cpu_known=True)}, 64.0)["a"].cpu_millis == 7

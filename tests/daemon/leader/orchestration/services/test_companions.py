@@ -9,9 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.leader.orchestration.balancing.rebalance import left_alone
+from daemon.leader.orchestration.balancing.rebalance import why_unmovable
 from daemon.leader.orchestration.placement.explain import why
-from daemon.leader.orchestration.services.companions import GO_OVER_MS_MAX, KILLED
+from daemon.leader.orchestration.services.companions import FOLLOW_OWNER_MS_MAX, KILLED
 from daemon.state.draft import Draft
 from daemon.state.migration import begin_move
 from daemon.workloads.commands.services import plan_scale
@@ -227,7 +227,7 @@ def test_where_it_cannot_go_along_an_update_goes_on_without_it_after_a_while() -
     )
     began_unix_ms = model.now_unix_ms
     course(model, lambda: check_none_is_left(model), 200)
-    assert model.now_unix_ms - began_unix_ms >= GO_OVER_MS_MAX
+    assert model.now_unix_ms - began_unix_ms >= FOLLOW_OWNER_MS_MAX
     check_beside(model, 1)
     assert model.serving("web")[0].spec.container.environment["VERSION"] == "2"
 
@@ -258,7 +258,7 @@ def test_nothing_moves_it_by_itself() -> None:
     nodes = {node.meta.id: node for node in model.store.table(objects.Node)}
 
     def why_left(service: str) -> str:
-        return left_alone(Draft(model.store, model.now_unix_ms, model.new_id), model.service(service), nodes)
+        return why_unmovable(Draft(model.store, model.now_unix_ms, model.new_id), model.service(service), nodes)
 
     assert why_left("side") == "its tasks are where those of web are, whose processes and IPC they share"
     assert why_left("web") == ""

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from daemon.leader.distribution.host_state import HostStates
-from daemon.leader.liveness.plan import Limits, LivenessSignals, falling_silent, plan_liveness
+from daemon.leader.liveness.plan import Limits, LivenessSignals, hosts_to_probe, plan_liveness
 from daemon.leader.orchestration.services.lost_tasks import REPORT_WAIT_MS_MAX
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.reports.task_status import StatusMerge
@@ -286,9 +286,9 @@ def test_the_last_endpoints_stay_while_the_host_answers() -> None:
     assert ready_endpoints(model) == before, "without a gap"
     hosts.run()
     assert ready_endpoints(model) == before
-    assert [node.meta.name for node in falling_silent(model.store, hosts.signals(True), LIMITS, 100.0)] == ["host-1"]
+    assert [node.meta.name for node in hosts_to_probe(model.store, hosts.signals(True), LIMITS, 100.0)] == ["host-1"]
     hosts.judge(answering=False)
-    assert not list(endpoints(model.store)) and not falling_silent(model.store, hosts.signals(False), LIMITS, 100.0)
+    assert not list(endpoints(model.store)) and not hosts_to_probe(model.store, hosts.signals(False), LIMITS, 100.0)
 
 
 def test_the_last_endpoint_stays_until_its_replacement_is_ready() -> None:

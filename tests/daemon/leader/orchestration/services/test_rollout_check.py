@@ -7,7 +7,7 @@ import pytest
 from daemon.leader.canary import BAD_MS_MAX, CanaryHistory
 from daemon.leader.orchestration.services.canary import evaluate_canary
 from daemon.state.endpoints import frontends
-from daemon.state.services import key_of
+from daemon.state.services import metric_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from tests.daemon.cluster_model import ClusterModel, app_spec
@@ -31,7 +31,7 @@ def checked(number: int, check: objects.RolloutCheck = SHARE) -> objects.Service
 def load(errors: float | None, requests: float | None = None, problem: str = "") -> TaskLoad:
     found = TaskLoad()
     for metric, value in ((ERRORS, errors), (REQUESTS, requests)):
-        found.scraped.add(metric=key_of(metric), known=value is not None, value=value or 0.0, problem=problem)
+        found.scraped.add(metric=metric_key(metric), known=value is not None, value=value or 0.0, problem=problem)
     return found
 
 
@@ -51,7 +51,7 @@ class Judged:
             service = model.service("web")
             fresh = [task for task in model.serving("web") if task.generation == service.generation]
             loads = {task.meta.id: say for task in fresh} if say is not None else {}
-            self.judge.look(model.store, loads, model.now_unix_ms)
+            self.judge.evaluate(model.store, loads, model.now_unix_ms)
             builder = self.judge.plan(model.store, model.now_unix_ms, model.now_unix_ms)
             if len(builder):
                 model.apply(builder)
@@ -129,4 +129,4 @@ def test_hosts_ask_only_while_a_version_comes_in() -> None:
     ]
     judged.go(40, load(0.0, 100.0))
     assert not any(frontend.scraped for frontend in frontends(judged.model.store))
-    assert ScrapedValue(metric=key_of(ERRORS)).metric != key_of(REQUESTS)
+    assert ScrapedValue(metric=metric_key(ERRORS)).metric != metric_key(REQUESTS)

@@ -10,10 +10,10 @@ from daemon.monitoring.doctor.trace import isolation
 from daemon.monitoring.doctor.trace.ends import (
     HOST,
     NAME,
-    NOBODY,
     OUTSIDE,
     SERVICE,
     TASK,
+    UNASSIGNED,
     find_source,
     find_target,
     resolved,
@@ -325,10 +325,10 @@ def test_ends_are_found_by_what_people_say(world: World) -> None:
     assert (
         find_target(store, ipv6_of(PREFIX, world.db.address), web, 0, "tcp").over("10.112.2.1") == "fd00:f00d::a70:201"
     )
-    assert target("fd00:f00d::a70:2fa") == (NOBODY, "fd00:f00d::a70:2fa", "")
+    assert target("fd00:f00d::a70:2fa") == (UNASSIGNED, "fd00:f00d::a70:2fa", "")
     assert target("2001:db8::1") == (OUTSIDE, "2001:db8::1", "")
     assert target("198.51.100.1") == (OUTSIDE, "198.51.100.1", "")
-    assert target("10.112.2.250") == (NOBODY, "10.112.2.250", "")
+    assert target("10.112.2.250") == (UNASSIGNED, "10.112.2.250", "")
     assert target("example.com") == (NAME, "example.com", "example.com")
     assert find_target(store, "dbb", web, 0, "tcp").similar[0] == "db"
     assert find_target(store, "db", web, 0, "tcp").port == 5432

@@ -6,7 +6,7 @@ import pytest
 
 from daemon.monitoring.events.plan import events_of
 from daemon.network.ingress.certificates import plan
-from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, IN_LANE_MAX, SHARED_MAX, OrderShares
+from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, IN_LANE_MAX, SHARED_MAX, OrderScheduler
 from daemon.node.identity.authority import cluster_of
 from daemon.state.draft import Draft
 from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
@@ -57,9 +57,9 @@ def test_a_certificate_outlives_its_route_until_it_expires():
 def test_an_issuer_that_cannot_be_reached_is_a_problem_from_half_of_the_lifetime():
     certificate = Certificate(not_after_unix_ms=6 * DAY_MS)
     for day, problem in [(2, ""), (3, "unreachable")]:
-        plan.note_advice(certificate, None, "unreachable", day * DAY_MS)
+        plan.record_renewal_info(certificate, None, "unreachable", day * DAY_MS)
         assert certificate.problem == problem
-    plan.note_advice(certificate, 99 * DAY_MS, "", 3 * DAY_MS)
+    plan.record_renewal_info(certificate, 99 * DAY_MS, "", 3 * DAY_MS)
     assert not certificate.problem
     assert certificate.renew_unix_ms < certificate.not_after_unix_ms
 
@@ -115,7 +115,7 @@ def test_slow_orders_leave_room_for_other_names_issuers_and_tenants():
     def due(tenant, name="*.{}.test", issuer="acme"):
         return [Certificate(meta={"name": name.format(n), "tenant": tenant}, issuer=issuer) for n in range(20)]
 
-    shares = OrderShares()
+    shares = OrderScheduler()
     running = shares.take(due("red"), (), 0)
     assert len(running) == IN_LANE_MAX
     assert not shares.take(due("red"), (), 0, running)

@@ -7,7 +7,7 @@ from collections import Counter
 import trio
 import trio.testing
 
-from daemon.operations.backup.data.concurrency import OF_TENANT_MAX, ConcurrencyLimit
+from daemon.operations.backup.data.concurrency import PER_TENANT_MAX, ConcurrencyLimit
 
 
 def test_a_tenant_whose_backups_hang_leaves_places_to_the_others() -> None:
@@ -24,7 +24,7 @@ def test_a_tenant_whose_backups_hang_leaves_places_to_the_others() -> None:
             for number, tenant in enumerate([*["red"] * 10, "blue"]):
                 nursery.start_soon(hang, turns, tenant, f"target-{number % 3}")
                 await trio.testing.wait_all_tasks_blocked()
-            assert begun == {"red": OF_TENANT_MAX, "blue": 1}
+            assert begun == {"red": PER_TENANT_MAX, "blue": 1}
             nursery.cancel_scope.cancel()
 
     trio.run(main)
