@@ -52,7 +52,7 @@ class DeviceAgent:
         self._reports.conditions(CONDITION, conditions(problems))
 
     def _poll(self) -> tuple[list[objects.HostDevice], list[str]]:
-        registry = self._folders.poll()
+        registry = self._folders.look()
         problems, there = list(registry.problems), []
         for device in registry.devices.values():
             missing = missing_node(device)

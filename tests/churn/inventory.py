@@ -79,7 +79,7 @@ def _of_host(lab: Lab, host: str, addresses: set[str]) -> dict[str, int]:
     script = "\n".join(f"echo '{_MARK}{name}'; {command}" for name, command in commands.items())
     printed = lab.run_in(host, ["sh", "-c", script], check=False).stdout
     outputs = {part.partition("\n")[0]: part.partition("\n")[2] for part in printed.split(_MARK)[1:]}
-    found = kernel.last_sample(outputs)
+    found = kernel.counted(outputs)
     found |= {name: len(outputs.get(name, "").splitlines()) for name in _CONTAINERD}
     found |= kernel.connections(daemon / "ns/net", addresses)
     found |= kernel.control_groups(cgroups.cgroup_parent(lab.name, host))

@@ -18,13 +18,15 @@ from daemon.state.lookup import find_service
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.workloads.commands.jobs import plan_trigger
+from daemon.workloads.commands.nodes import plan_update_node
 from daemon.workloads.commands.rollouts import plan_steer
-from daemon.workloads.deploy.plan import plan_deploy, plan_remove_app, plan_remove_service, plan_scale, plan_update_node
+from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
+from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
-from tests.daemon.plans import run_plan
+from tests.daemon.plans import run_plan, transaction_of
 from tests.disorder import judging, stored
 from tests.disorder.clients import app_change, host_change
 from tests.disorder.finishing import activate, finish_step
@@ -70,11 +72,15 @@ class Planners:
                     spec.container.ClearField("files")
                 (_, _), builder = run_plan(plan_deploy, Draft(store, now_unix_ms, cluster.new_id), request.app)
             case "ScaleService":
-                _, builder = plan_scale(store, find_service(store, request.service), request.replicas)
+                _, builder = run_plan(
+                    plan_scale, Draft(store, 0, str), find_service(store, request.service), request.replicas
+                )
             case "RemoveApp":
-                _, builder = plan_remove_app(store, request, now_unix_ms)
+                _, builder = run_plan(plan_remove_app, Draft(store, now_unix_ms, str), request)
             case "RemoveService":
-                builder = plan_remove_service(store, find_service(store, request.service))
+                builder = transaction_of(
+                    plan_remove_service, Draft(store, 0, str), find_service(store, request.service)
+                )
             case "TriggerJob":
                 _, builder = run_plan(
                     plan_trigger, Draft(store, now_unix_ms, str), find_service(store, request.service)
@@ -86,7 +92,7 @@ class Planners:
                 cluster.apply(builder)
                 return control.SteerRolloutReply(service=after)
             case "UpdateNode":
-                _, builder = plan_update_node(store, request)
+                _, builder = run_plan(plan_update_node, Draft(store, 0, str), request)
             case "ListServices":
                 views = [control.ServiceView(service=service) for service in store.table(objects.Service)]
                 views = [view for view in views if request.app in ("", view.service.app)]

@@ -38,11 +38,11 @@ def cluster(make_cluster: Callable[..., Cluster], request: pytest.FixtureRequest
 def fires(cluster: Cluster, rule: Rule, words: str = "") -> Iterator[None]:
     """The other rules are waived, and afterwards this one too."""
     for other in set(Rule) - {rule}:
-        cluster.handle_failures.waive(other)
+        cluster.judge.waive(other)
     with pytest.raises(AssertionError, match=f"{rule}: .*{words}"):
         yield
         cluster.sleep(15)
-    cluster.handle_failures.waive(rule)
+    cluster.judge.waive(rule)
 
 
 def deploy(cluster: Cluster, version: int, *options: str, others: dict | None = None, **web: object) -> int:
@@ -65,7 +65,7 @@ def test_signal_before_withdrawal(cluster: Cluster, monkeypatch: pytest.MonkeyPa
 
     assert deploy(cluster, 1) == 0
     update_beside_a_slow_host(2)
-    assert cluster.handle_failures.checks[Rule.WITHDRAWAL] == 1
+    assert cluster.judge.checks[Rule.WITHDRAWAL] == 1
     monkeypatch.setattr(task_runner.TaskRunner, "_await_withdrawal", no_wait)
     with fires(cluster, Rule.WITHDRAWAL):
         update_beside_a_slow_host(3)
@@ -84,7 +84,7 @@ def test_backend_that_never_listened(cluster: Cluster, monkeypatch: pytest.Monke
 def test_old_container_that_still_runs(cluster: Cluster, rule: Rule) -> None:
     for version in (1, 2):
         assert deploy(cluster, version, volumes=["data:/data"], x_fairway=STATEFUL) == 0
-    assert cluster.handle_failures.checks[rule] == 2
+    assert cluster.judge.checks[rule] == 2
     (task,) = cluster.serving("shop/web")
     container, host = cluster.container(task), cluster.host_of(task)
 
@@ -126,7 +126,7 @@ def test_drain_beyond_the_budget(cluster: Cluster, monkeypatch: pytest.MonkeyPat
     for host in ("host-1", "host-2"):
         cluster.fairway("node", "drain", host, "--detach")
     cluster.sleep(5)
-    assert cluster.handle_failures.checks[Rule.BUDGET] == 1
+    assert cluster.judge.checks[Rule.BUDGET] == 1
     monkeypatch.setattr(budget, "refusal", lambda *_: "")
     with fires(cluster, Rule.BUDGET):
         cluster.fairway("node", "drain", "host-3", "--detach")
@@ -137,7 +137,7 @@ def test_update_beyond_parallelism(cluster: Cluster, monkeypatch: pytest.MonkeyP
     settings = {"replicas": 3, "update_config": {"parallelism": 2, "order": order}}
     for version in (1, 2):
         assert deploy(cluster, version, deploy=settings) == 0
-    assert cluster.handle_failures.checks[Rule.PARALLELISM] >= 2
+    assert cluster.judge.checks[Rule.PARALLELISM] >= 2
     monkeypatch.setattr(
         replicas, "limits_of_rollout", lambda *given: replace(rollout.limits_of_rollout(*given), at_once=3)
     )
@@ -163,7 +163,7 @@ def test_version_before_its_migration(cluster: Cluster, monkeypatch: pytest.Monk
         return deploy(cluster, version, others={"migrate": job}, depends_on=after)
 
     assert migrate(1) == migrate(2) == 0
-    assert cluster.handle_failures.checks[Rule.MIGRATION] == 2
+    assert cluster.judge.checks[Rule.MIGRATION] == 2
     monkeypatch.setattr(dependencies, "waits_for", lambda *_: None)
     with fires(cluster, Rule.MIGRATION):
         migrate(3)
@@ -189,7 +189,7 @@ def test_deploy_that_misreports(cluster: Cluster, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("words", ["the balancer sends", "without a task", "loop"])
 def test_cluster_that_does_not_converge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, words: str) -> None:
     assert deploy(cluster, 1) == 0
-    cluster.handle_failures.finish()
+    cluster.judge.finish()
     monkeypatch.setattr(convergence, "CONVERGENCE_S_MAX", 1.0)
     leader = cluster.leader()
     if words == "the balancer sends":
@@ -199,13 +199,13 @@ def test_cluster_that_does_not_converge(cluster: Cluster, monkeypatch: pytest.Mo
     else:
         leader.daemon.parts.voter.leadership.current.failing["planning"] = Failure(0, "it took too long")
     with fires(cluster, Rule.CONVERGENCE, words):
-        cluster.handle_failures.finish()
+        cluster.judge.finish()
 
 
 def test_scale_that_changes_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     assert deploy(cluster, 1) == 0
     cluster.fairway("scale", "shop/web=2")
-    assert cluster.handle_failures.checks[Rule.WORDS] == 2
+    assert cluster.judge.checks[Rule.WORDS] == 2
     monkeypatch.setattr("cli.printing.words.plural", lambda *_: "3 tasks")
     with fires(cluster, Rule.WORDS, "never scaled"):
         cluster.fairway("scale", "shop/web=2")

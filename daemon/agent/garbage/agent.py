@@ -98,13 +98,13 @@ class GarbageCollector:
         next_full_s = saved_s = trio.current_time()
         next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
         while True:
-            calm = False
+            steady = False
             try:
                 self._room.folders = await self._observer.image_folders()
                 self._note_needed()
                 systems = await self._observer.file_systems()
                 full = any(each.used_percent >= self._settings.high_percent for each in systems)
-                calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.IDLE_INTERVAL_S)
+                steady = garbage_plan.stay_below(systems, self._settings.high_percent, beat.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
@@ -121,7 +121,7 @@ class GarbageCollector:
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
                 next_full_s = trio.current_time() + NO_PROGRESS_WAIT_S
-            await beat.sleep(beat.IDLE_INTERVAL_S if calm else POLL_INTERVAL_S)
+            await beat.sleep(beat.IDLE_INTERVAL_S if steady else POLL_INTERVAL_S)
 
     def may_go(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""

@@ -68,8 +68,8 @@ class Prober:
                     self._reports.repeat_conditions()
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
-            calm = small and not any(state.suspicious for state in self._states.values())
-            await beat.sleep(self._period_s * (STEADY_PERIODS if calm else 1))
+            steady = small and not any(state.suspicious for state in self._states.values())
+            await beat.sleep(self._period_s * (STEADY_PERIODS if steady else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
         """Returns a condition for each path that now fails or loses packets."""

@@ -53,8 +53,8 @@ class JoinServer:
 
     `leader` returns the current leader, or None; `register(request, peer address)` is called only while this node
     leads. `authorities` returns Cluster.authorities. `renew_without_leader` answers a request without a token
-    while no leader can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which may relay for
-    other addresses. Unauthenticated clients that share an address with either do not use up their limits.
+    while no leader can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which
+    may relay for other addresses. Unauthenticated clients that share an address with either do not use up their limits.
     """
 
     def __init__(

@@ -24,11 +24,10 @@ from daemon.state.routes import check_routes
 from daemon.state.services import external_ids, is_global, is_job, slots_of
 from daemon.state.storage_changes import change_storage
 from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, settle_runs
-from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
 from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
 from daemon.workloads.commands.secrets import AppFiles
-from daemon.workloads.commands.services import mark_removing, plan_remove_app, plan_remove_service, plan_scale
+from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.backups import change_policy, check_hooks, check_policy, policy_warnings
 from daemon.workloads.deploy.builtin_networks import resolve_builtin_networks
 from daemon.workloads.deploy.checks import check_app
@@ -59,15 +58,6 @@ from spec.levels import levels_needed
 from spec.problems import At, Findings
 from spec.volumes.options import settle_volume_options
 from spec.volumes.storage import settled, volume_and_slots
-
-__all__ = [
-    "plan_deploy",
-    "plan_remove_app",
-    "plan_remove_node",
-    "plan_remove_service",
-    "plan_scale",
-    "plan_update_node",
-]
 
 Change = control.ServiceChange
 

@@ -13,7 +13,7 @@ from daemon.leader.reports.plan import plan_reports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.state.draft import Draft
-from daemon.workloads.deploy.plan import plan_remove_app
+from daemon.workloads.commands.services import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostReport, HostState
@@ -33,7 +33,7 @@ def with_app() -> tuple[ClusterModel, objects.Volume]:
 
 def remove(model: ClusterModel) -> None:
     request = control.RemoveAppRequest(app="shop", volumes=True)
-    model.apply(plan_remove_app(model.store, request, model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, model.now_unix_ms, str), request))
 
 
 def test_a_volume_is_forgotten_when_its_host_says_that_the_data_is_gone() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import cast
 
 import pytest
@@ -205,9 +205,9 @@ def test_answers_that_are_lost_are_found_by_their_request_ids() -> None:
 def test_a_change_that_older_hosts_would_not_understand_is_not_proposed() -> None:
     log = Log()
 
-    def later(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, str]:
-        builder, value = tenant("later", "later")(store, now_unix_ms, new_id)
-        return builder.needs(FEATURE_LEVEL + 1), value
+    def later(draft: Draft) -> str:
+        draft.needs(FEATURE_LEVEL + 1)
+        return tenant("later", "later")(draft)
 
     got = together(log, tenant("first", "first"), later, tenant("c", "c"))
     assert (got[0], got[2]) == ("first", "c")

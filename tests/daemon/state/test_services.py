@@ -7,8 +7,8 @@ import pytest
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.endpoints import frontend_of
+from daemon.workloads.commands.services import plan_remove_app
 from daemon.workloads.commands.standalone import plan_create_part, plan_remove_part
-from daemon.workloads.deploy.plan import plan_remove_app
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
@@ -40,7 +40,7 @@ def guest(network: str = "shop_default", volume: str = "") -> control.AppSpec:
 
 def remove(model: ClusterModel, app: str, volumes: bool = False) -> None:
     request = control.RemoveAppRequest(app=app, volumes=volumes)
-    model.apply(plan_remove_app(model.store, request, model.now_unix_ms)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, model.now_unix_ms, str), request))
 
 
 def network(model: ClusterModel, app: str, name: str = "default") -> objects.Network:

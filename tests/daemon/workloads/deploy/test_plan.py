@@ -8,11 +8,13 @@ import pytest
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.workloads.deploy.plan import plan_deploy, plan_remove_app, plan_remove_node, plan_scale, plan_update_node
+from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
+from daemon.workloads.commands.services import plan_remove_app, plan_scale
+from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
-from tests.daemon.plans import run_plan
+from tests.daemon.plans import run_plan, transaction_of
 
 Action = control.ServiceChange
 
@@ -134,7 +136,9 @@ def test_volumes_that_are_being_removed_hold_up_a_deploy() -> None:
     app = app_spec(volumes=["data"], db=with_volume(web(), "data"))
     model.deploy(app)
     model.settle()
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop", volumes=True), 0)[1])
+    model.apply(
+        transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop", volumes=True))
+    )
     with pytest.raises(Refused, match="being removed with its volumes"):
         model.deploy(app)
     model.settle()
@@ -189,26 +193,30 @@ def test_a_plan_changes_nothing() -> None:
 def test_scaling_what_is_being_removed_is_refused() -> None:
     model = ClusterModel()
     model.deploy(app_spec(web=web()))
-    model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
     with pytest.raises(Refused, match="is being removed"):
-        plan_scale(model.store, model.service("web"), 1)
+        run_plan(plan_scale, Draft(model.store, 0, str), model.service("web"), 1)
 
 
 def test_labels_and_availability_of_a_node() -> None:
     model = ClusterModel()
     request = control.UpdateNodeRequest(node="host-1", set_labels={"disk": "ssd"})
-    node, builder = plan_update_node(model.store, request)
+    node, builder = run_plan(plan_update_node, Draft(model.store, 0, str), request)
     model.apply(builder)
     assert node.meta.labels["disk"] == "ssd"
     assert node.availability == objects.AVAILABILITY_ACTIVE
     request = control.UpdateNodeRequest(
         node="host-1", remove_labels=["disk"], availability=objects.AVAILABILITY_CORDONED
     )
-    model.apply(plan_update_node(model.store, request)[1])
+    model.apply(transaction_of(plan_update_node, Draft(model.store, 0, str), request))
     with pytest.raises(Refused, match="has no label 'disk'"):
-        plan_update_node(model.store, control.UpdateNodeRequest(node="host-1", remove_labels=["disk"]))
+        run_plan(
+            plan_update_node,
+            Draft(model.store, 0, str),
+            control.UpdateNodeRequest(node="host-1", remove_labels=["disk"]),
+        )
     with pytest.raises(Refused, match="there is no node"):
-        plan_update_node(model.store, control.UpdateNodeRequest(node="host-9"))
+        run_plan(plan_update_node, Draft(model.store, 0, str), control.UpdateNodeRequest(node="host-9"))
 
 
 def test_a_node_in_use_or_with_data_is_removed_only_by_force() -> None:
@@ -218,14 +226,16 @@ def test_a_node_in_use_or_with_data_is_removed_only_by_force() -> None:
     home = model.hosts("db")[0]
     request = control.RemoveNodeRequest(node=home)
     with pytest.raises(Refused, match="is in use"):
-        plan_remove_node(model.store, request)
+        run_plan(plan_remove_node, Draft(model.store, 0, str), request)
     model.change_node(home, availability=objects.AVAILABILITY_DRAINING)
     with pytest.raises(Refused, match="still runs 2 tasks"):
-        plan_remove_node(model.store, request)
+        run_plan(plan_remove_node, Draft(model.store, 0, str), request)
     model.settle()
     with pytest.raises(Refused, match="holds the data of volume shop/data"):
-        plan_remove_node(model.store, request)
-    message, builder = plan_remove_node(model.store, control.RemoveNodeRequest(node=home, force=True))
+        run_plan(plan_remove_node, Draft(model.store, 0, str), request)
+    message, builder = run_plan(
+        plan_remove_node, Draft(model.store, 0, str), control.RemoveNodeRequest(node=home, force=True)
+    )
     assert "start empty on other hosts" in message
     model.apply(builder)
     model.settle()

@@ -13,7 +13,7 @@ from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.endpoints import frontends
 from daemon.state.leases import LeasePool
-from daemon.workloads.deploy.plan import plan_scale
+from daemon.workloads.commands.services import plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import why_pb2
@@ -21,7 +21,7 @@ from proto.host_pb2 import TaskLoad
 from proto.rules.levels import WORKLOADS_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import IMAGE, ClusterModel, app_spec, service_spec
-from tests.daemon.plans import transaction_of
+from tests.daemon.plans import run_plan, transaction_of
 
 SCALE = objects.Autoscale(replicas_min=2, replicas_max=6, connections=10, stabilisation_ms=30_000)
 
@@ -98,7 +98,7 @@ def test_a_deploy_of_the_same_file_leaves_the_number_and_no_hand_changes_it(mode
         reply = model.deploy(scaled_app(replicas))
         assert model.web.spec.replicas == 4 and reply.changes[0].replicas_after == 4
     with pytest.raises(Refused, match="follows their load, from 2 to 6"):
-        plan_scale(model.store, model.web, 3)
+        run_plan(plan_scale, Draft(model.store, 0, str), model.web, 3)
     narrower = objects.Autoscale(replicas_min=1, replicas_max=3, connections=10)
     reply = model.deploy(scaled_app(scale=narrower))
     assert model.web.spec.replicas == 3 and model.web.generation == 1

@@ -6,12 +6,14 @@ import pytest
 
 from daemon.leader.canary import BAD_MS_MAX, CanaryHistory
 from daemon.leader.orchestration.services.canary import evaluate_canary
+from daemon.state.draft import Draft
 from daemon.state.endpoints import frontends
 from daemon.state.services import metric_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from tests.daemon.cluster_model import ClusterModel, app_spec
 from tests.daemon.leader.orchestration.services.replicas import deployed, running
+from tests.daemon.plans import transaction_of
 from tests.daemon.rollouts import Rollout, canary, rollout
 
 ERRORS = objects.ScrapedMetric(port=80, name="errors", per_second=True)
@@ -52,7 +54,7 @@ class Judged:
             fresh = [task for task in model.serving("web") if task.generation == service.generation]
             loads = {task.meta.id: say for task in fresh} if say is not None else {}
             self.judge.evaluate(model.store, loads, model.now_unix_ms)
-            builder = self.judge.plan(model.store, model.now_unix_ms, model.now_unix_ms)
+            builder = transaction_of(self.judge.plan, Draft(model.store, model.now_unix_ms, str), model.now_unix_ms)
             if len(builder):
                 model.apply(builder)
             model.now_unix_ms += 1_000

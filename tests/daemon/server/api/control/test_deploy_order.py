@@ -16,7 +16,7 @@ from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.restart import plan_restart
 from daemon.workloads.commands.rollouts import plan_steer
-from daemon.workloads.deploy.plan import plan_remove_app, plan_scale
+from daemon.workloads.commands.services import plan_remove_app, plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
@@ -180,7 +180,7 @@ def test_nothing_that_follows_a_failed_migration_starts_its_version(kind: int, w
                 transaction_of(plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), back)
             )
         case ["scale"]:
-            model.apply(plan_scale(model.store, model.service("web"), 3)[1])
+            model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 3))
         case ["drain"]:
             model.change_node(host, availability=objects.AVAILABILITY_DRAINING)
         case _:
@@ -232,7 +232,7 @@ def test_a_renamed_service_waits_until_the_old_one_has_let_go_of_the_data(remove
     model.deploy(app_spec(volumes=["d"], db=with_volume(service_spec(1), "d")))
     model.settle()
     if removed_first:
-        model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+        model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
         model.plan()
     model.deploy(app_spec(volumes=["d"], postgres=with_volume(service_spec(1), "d")))
     model.plan()
@@ -417,7 +417,7 @@ def test_a_way_back_does_not_wait_for_what_its_dependency_no_longer_does(kind: i
         model.settle()
     back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK, to_revision=1)
     model.apply(transaction_of(plan_steer, Draft(model.store, model.now_unix_ms, str), model.service("web"), back))
-    model.apply(plan_scale(model.store, model.service("web"), 1)[1])
+    model.apply(transaction_of(plan_scale, Draft(model.store, 0, str), model.service("web"), 1))
     model.settle()
     assert versions(model.serving("web")) == {"1" if was_job else "2"}
 
