@@ -30,9 +30,10 @@ def audit(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[AuditApi(own.audit if own is not None else None)])
     if own is not None:
         voter, index = own.context, own.audit_index
+        retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
         yield Feature(
             side_loops={"audit records": own.audit.run, "audit index": index.run},
-            leader_loops=lambda _: [RetentionController(voter, index).loop(), AuditSender(voter, index).loop()],
+            leader_loops=lambda _: [retention.loop(), AuditSender(voter, index).loop()],
             control_handlers=[ControlAudit(index)],
             around_calls=[partial(audited, own.audit)],
         )

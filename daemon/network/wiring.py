@@ -58,7 +58,8 @@ def routes(parts: Parts) -> Iterator[Feature]:
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
     )
     if (voter := parts.voter) is not None:
-        yield Feature(leader_loops=lambda _: CertificateController(voter).loops(), control_handlers=[ControlRoutes()])
+        certificates = CertificateController(voter)  # the tenants' hourly limits outlast a term
+        yield Feature(leader_loops=lambda _: certificates.loops(), control_handlers=[ControlRoutes()])
         yield Feature(leader_loops=lambda _: [KeySetController(voter).loop()])
         page = WebPageAgent(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
         yield Feature(side_loops={"web page": page.run})

@@ -9,6 +9,7 @@ import contextlib
 import importlib
 import logging
 import math
+import socket
 import urllib.request
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
@@ -26,6 +27,7 @@ for _name in ("httpx", "httpcore"):  # they log URLs
     logging.getLogger(_name).setLevel(logging.WARNING)
 
 STATUS_S_MAX = 10.0  # until the status of the response has arrived
+_BAD_PROXY = "the URL of the HTTP proxy in the environment of fairwayd cannot be used"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,14 +92,10 @@ async def send(request: Request) -> Response:
                 return await _read(request, response, target.host)
     except (trio.TooSlowError, httpx.TimeoutException) as error:
         raise NoResponse(f"{target.host} does not answer within {STATUS_S_MAX:.0f} s", "no answer") from error
-    except (
-        OSError,
-        httpx.HTTPError,
-        httpx.InvalidURL,
-        ValueError,
-        ImportError,
-    ) as error:  # last three: a bad proxy URL
+    except (OSError, httpx.HTTPError) as error:
         raise NoResponse(describe_failure(target.host, error, request.ca_option), reason(error)) from error
+    except (httpx.InvalidURL, ValueError, ImportError):  # their text may quote the proxy's password
+        raise NoResponse(_BAD_PROXY, _BAD_PROXY) from None
 
 
 async def _routes(request: Request, target: httpx.URL) -> list[str]:
@@ -108,16 +106,18 @@ async def _routes(request: Request, target: httpx.URL) -> list[str]:
     has_proxy = bool(proxies.keys() & {target.scheme, "all"}) and not urllib.request.proxy_bypass(target.host)
     try:
         addresses = await addresses_of(target.raw_host.decode(), port_of(request.url), request.guard)
-    except OSError:
+    except socket.gaierror:
         if not has_proxy:
             raise
         return [""]  # behind a proxy, hosts often cannot resolve outside names
-    return [*addresses, ""] if has_proxy else addresses
+    return [*addresses[:2], ""] if has_proxy else addresses  # each address takes some of the time
 
 
 @contextlib.asynccontextmanager
 async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Response]:
     import httpx
+
+    from runtime.registry.connection_errors import tls_failure
 
     routes = await _routes(request, target)
     verify = await trio.to_thread.run_sync(trust, request.ca_pem)
@@ -136,8 +136,8 @@ async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Re
             )
             try:
                 response = await client.send(prepared, stream=True)
-            except (httpx.ConnectError, httpx.ConnectTimeout):
-                if is_last:
+            except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+                if is_last or (not routes[-1] and tls_failure(error)):  # the proxy would meet the same certificate
                     raise
                 continue
             yield response

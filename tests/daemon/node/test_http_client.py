@@ -54,3 +54,18 @@ def test_the_proxy_resolves_a_name_that_the_host_cannot(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(http_client, "addresses_of", unknown)
     assert get("http://receiver.invalid/") == b"proxy"
+
+
+def test_a_guard_that_fails_lets_nothing_through() -> None:
+    def broken(_address: str) -> str:
+        raise OSError("netlink does not answer")
+
+    with pytest.raises(http_client.NoResponse):
+        get(f"http://127.0.0.1:{free_port()}/", guard=broken)
+
+
+def test_a_bad_proxy_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTP_PROXY", "http://user:hunter2/x@127.0.0.1")
+    with pytest.raises(http_client.NoResponse, match="HTTP proxy") as failure:
+        get(f"http://127.0.0.1:{free_port()}/")
+    assert "hunter2" not in f"{failure.value} {failure.value.reason}"
