@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any
 
 from proto import control_pb2 as control
@@ -39,8 +40,7 @@ def texts_with_braces(container: objects.ContainerSpec) -> list[str]:
 
 def filled_container(container: objects.ContainerSpec, subject: Subject) -> objects.ContainerSpec:
     """A variable that cannot be filled in stays as written. Raises TemplateError where the host name cannot."""
-    filled = objects.ContainerSpec()
-    filled.CopyFrom(container)
+    filled = deepcopy(container)
     filled.hostname = _hostname(container.hostname, subject) if container.hostname else ""
     for variables in _environments(filled):
         for name in list(variables):

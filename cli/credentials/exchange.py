@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Iterable
 from contextlib import closing
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -113,8 +114,7 @@ def parse_address(name: str, text: str) -> VoterAddress:
 
 def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
     """A copy of the ticket with these addresses instead of its own, if any are given."""
-    changed = Ticket()
-    changed.CopyFrom(ticket)
+    changed = deepcopy(ticket)
     if given := [parse_address(name, text) for text in texts]:
         del changed.addresses[:]
         for address in given:

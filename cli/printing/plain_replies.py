@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -14,8 +15,7 @@ M = TypeVar("M")
 def without_colours(message: M) -> M:
     """`message`, whose texts cannot pass for this program's own colours. Bytes stay as they are."""
     if isinstance(message, Message) and b"\x1b[" in message.SerializeToString():
-        changed = type(message)()
-        changed.CopyFrom(message)
+        changed = deepcopy(message)
         _clean(changed)
         return changed
     return message

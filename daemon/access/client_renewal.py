@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from cryptography import x509
 
 from daemon.node.identity.certificates import (
@@ -101,8 +103,7 @@ def plan_admin(draft: Draft, admin: RecordAdminRequest) -> None:
 
 
 def _with_key(account: Account, key_sha256: bytes) -> Account:
-    changed = Account()
-    changed.CopyFrom(account)
+    changed = deepcopy(account)
     if key_sha256 and key_sha256 not in changed.renewed_keys_sha256:
         changed.renewed_keys_sha256[:] = [*account.renewed_keys_sha256, key_sha256][-KEYS_MAX:]
     return changed

@@ -7,6 +7,7 @@ ports are detected here, before the transaction.
 from __future__ import annotations
 
 from collections.abc import Set
+from copy import deepcopy
 from typing import Protocol
 
 from google.protobuf.message import Message
@@ -77,8 +78,7 @@ class PortLeases:
                 assert lease is not None  # a port is wanted once per deploy, and nobody holds it
                 changes.create(lease)
             elif before.holder_id != service.meta.id:
-                passed = objects.Lease()
-                passed.CopyFrom(before)
+                passed = deepcopy(before)
                 passed.holder_id = service.meta.id
                 changes.update(passed)
         released = set()

@@ -7,6 +7,7 @@ ordinal. So a slot always means the same host, and need not record which.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from copy import deepcopy
 
 from daemon.node.host.conditions import blocking_conditions
 from daemon.state import constraints
@@ -204,8 +205,7 @@ _NO_RESTART_FIELDS = [target.split(".") for target in SERVICE.without_restarts()
 
 def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     """Returns the part of a spec that tasks depend on. If two versions agree in it, no task is replaced."""
-    copy = objects.ServiceSpec()
-    copy.CopyFrom(spec)
+    copy = deepcopy(spec)
     for first, *rest in _NO_RESTART_FIELDS:
         if first in _PARTS:
             getattr(copy, first).ClearField(rest[0])
@@ -226,8 +226,7 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
 
 def metric_key(metric: objects.ScrapedMetric) -> bytes:
     """Returns a key that identifies a metric regardless of its target value."""
-    plain = objects.ScrapedMetric()
-    plain.CopyFrom(metric)
+    plain = deepcopy(metric)
     plain.target_thousandths = 0
     return plain.SerializeToString(deterministic=True)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import deepcopy
 
 from daemon.state.task_spec import spec_of, with_spec
 from proto import objects_pb2 as objects
@@ -36,7 +37,6 @@ def filled_task(task: objects.Task, node_name: str, architecture: str) -> object
         node_name=node_name,
         architecture=_MACHINES.get(architecture, architecture),
     )
-    filled = objects.Task()
-    filled.CopyFrom(task)
+    filled = deepcopy(task)
     spec_of(filled).container.CopyFrom(filled_container(spec_of(task).container, subject))
     return filled

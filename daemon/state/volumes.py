@@ -29,8 +29,7 @@ def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
     """Returns the service's spec as it is for the tasks of one slot."""
     if not has_own_volumes(spec) or not any(named_mounts(spec)):
         return spec
-    own = objects.ServiceSpec()
-    own.CopyFrom(spec)
+    own = deepcopy(spec)
     add_slot_to_volumes(own, slot)
     return own
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import glob
 import itertools
+from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
@@ -218,8 +219,7 @@ def has_dump(hooks: BackupHooks) -> bool:
 
 def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str) -> BackupHooks:
     """A copy with the commands of its recipe. `volume_path`: where the container has the volume."""
-    filled = BackupHooks()
-    filled.CopyFrom(hooks)
+    filled = deepcopy(hooks)
     if (recipe := RECIPES.get(hooks.recipe)) is None:
         return filled
     environment = {"FAIRWAY_VOLUME": volume_path, "FAIRWAY_MOUNTS": "\n".join(_mounts_within(container, volume_path))}

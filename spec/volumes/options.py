@@ -6,6 +6,7 @@ Each service that has such a volume mounts the same thing on whichever host it r
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import deepcopy
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -79,8 +80,7 @@ def settle_volume_options(app: control.AppSpec, at: At) -> control.AppSpec:
     }
     if not found:
         return app
-    settled = control.AppSpec()
-    settled.CopyFrom(app)
+    settled = deepcopy(app)
     users = dict.fromkeys(found, 0)
     for service in sorted(settled.services):
         for index, mount in enumerate(settled.services[service].container.mounts):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 
 from daemon.node.host.view import HostView
 from daemon.state.tasks import ended
@@ -112,8 +113,7 @@ def _uses_proxy(service: Frontend) -> bool:
 
 
 def _unreachable(service: Frontend) -> Frontend:
-    copy = Frontend()
-    copy.CopyFrom(service)
+    copy = deepcopy(service)
     copy.ClearField("vip")
     copy.ClearField("export")
     copy.http.ClearField("routes")

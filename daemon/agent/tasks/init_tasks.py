@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Callable
+from copy import deepcopy
 
 import trio
 
@@ -105,8 +106,7 @@ class InitTasks:
 
 def spec_of(container: objects.ContainerSpec, init: objects.InitTask) -> objects.ContainerSpec:
     """Returns the main container's spec with the init task's overrides."""
-    spec = objects.ContainerSpec()
-    spec.CopyFrom(container)
+    spec = deepcopy(container)
     for name in ("entrypoint", "command", "tty", "stdin_open"):
         spec.ClearField(name)
     if init.HasField("entrypoint"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -257,8 +258,7 @@ class TaskRunner:
 
     async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
         if self._restarts is not None and self._may_restart:
-            end = objects.TaskStatus()
-            end.CopyFrom(self.status)
+            end = deepcopy(self.status)
             end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
             self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
             self._progress(message)
@@ -385,8 +385,7 @@ class TaskRunner:
         self._note_stopping()
         task = self.task
         if self._grace_ms:
-            task = objects.Task()
-            task.CopyFrom(self.task)
+            task = deepcopy(self.task)
             task.spec.container.stop_grace_ms = self._grace_ms
         self.observe(await self._host.stop(task))
 

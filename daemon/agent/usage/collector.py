@@ -19,7 +19,6 @@ from daemon.node.host.view import HostView
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.process import beat, clock
-from proto.process.signals import Signal
 from runtime.cgroups import Groups
 from runtime.inside.usage import Counters, Traffic, read_counters
 
@@ -55,7 +54,6 @@ class UsageCollector:
         self._cpu_s: Mapping[str, float] = {}
         self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
         self._listeners: list[Listener] = []
-        self._sampled = Signal()
         self._last_reading: UsageSample | None = None
         self._reading_lock = trio.Lock()
         self._began_unix_ms = clock.unix_ms()
@@ -68,16 +66,10 @@ class UsageCollector:
         """Calls `listener` with every sample. It runs on the event loop, so it must be quick."""
         self._listeners.append(listener)
 
-    async def next_sample(self) -> UsageSample:
-        await self._sampled.next.wait()
-        assert self.latest is not None
-        return self.latest
-
     async def run(self) -> None:
         """Samples until cancelled."""
         while True:
             self.latest = sample = await self._sample()
-            self._sampled.set()
             for listener in self._listeners:
                 try:
                     listener(sample)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -421,8 +422,7 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
     """Returns a resumable task as it was before it was lost, so that its host neither stops nor isolates it."""
     if not resumable(task):
         return task
-    kept = objects.Task()
-    kept.CopyFrom(task)
+    kept = deepcopy(task)
     kept.desired, kept.desired_message = objects.DESIRED_STATE_RUNNING, ""
     kept.status.state, kept.status.ready, kept.status.message = objects.TASK_STATE_RUNNING, task.absence.was_ready, ""
     if task.absence.reported.state:

@@ -14,6 +14,7 @@ once one is even and one odd (each has its own device).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.leader.liveness.plan import host_is_up
@@ -133,8 +134,7 @@ def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[ob
 
 
 def _with_mode(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluster:
-    after = objects.Cluster()
-    after.CopyFrom(cluster)
+    after = deepcopy(cluster)
     state = after.encryption
     if state.sending != way.sending:
         state.sending_since_unix_ms = now_unix_ms

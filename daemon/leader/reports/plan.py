@@ -108,8 +108,7 @@ def _edit(store: Store, changed: dict[str, objects.Node], node_id: str, change: 
     before = changed.get(node_id) or store.get(objects.Node, node_id)
     if before is None:
         return
-    node = objects.Node()
-    node.CopyFrom(before)
+    node = deepcopy(before)
     change(node)
     if node != before:
         changed[node_id] = node
@@ -156,8 +155,7 @@ def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: s
     for known in store.table(objects.Volume).by("node", node_id):
         if known.HasField("claim") or (known.meta.id in unchanged) == changed.get(known.meta.id, known).unchanged:
             continue
-        volume = objects.Volume()
-        volume.CopyFrom(known)
+        volume = deepcopy(known)
         volume.unchanged = known.meta.id in unchanged
         changed[known.meta.id] = volume
 

@@ -8,6 +8,7 @@ is freed.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
@@ -39,8 +40,7 @@ class StatusMerge:
             before = self.draft.get(objects.Task, report.task_id)
             if before is None or before.node_id != node_id:
                 continue
-            after = objects.Task()
-            after.CopyFrom(before)
+            after = deepcopy(before)
             known = after.absence.reported if resumable(after) else after.status
             merge_status(known, report.status, self.draft.now_unix_ms)
             if report.gone and after.address:
@@ -68,8 +68,7 @@ def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_un
         return
     if reported.state == objects.TASK_STATE_LOST:  # only the cluster can say that
         return
-    merged = objects.TaskStatus()
-    merged.CopyFrom(reported)
+    merged = deepcopy(reported)
     merged.message = reported.message[:MESSAGE_CHARACTERS_MAX]
     merged.ready = reported.ready and reported.state == objects.TASK_STATE_RUNNING
     if merged.state in ENDED_STATES and not merged.finished_unix_ms:

@@ -144,8 +144,7 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
 
 
 def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
-    own = Route()
-    own.CopyFrom(route)
+    own = deepcopy(route)
     own.ClearField("hosts")
     files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
     fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0

@@ -10,6 +10,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -115,8 +116,7 @@ class RegionController:
         store = self._voter.store
         if peer.own is None or peer.own[0] != store.revision:
             peer.own = store.revision, own_report(store, region.meta.name)
-        report = RegionReport()
-        report.CopyFrom(peer.own[1])
+        report = deepcopy(peer.own[1])
         for fill in self.fillers:
             fill(report)
         return report, digest_of(report)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
 
 from daemon.leader.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, planned_moves, why_unmovable
 from daemon.node.errors import Kind, Refused
@@ -27,8 +28,7 @@ def plan_rebalance(
     before = next(iter(store.table(objects.Cluster)), None)
     if before is None:
         raise Refused("there is no cluster", Kind.NOT_POSSIBLE)
-    after = objects.Cluster()
-    after.CopyFrom(before)
+    after = deepcopy(before)
     named = StoreView(store, lambda each: each if tenant_of(each) == tenant else None) if tenant else store
     service = lookup.find_service(named, request.target) if request.target else None
     reply = control.RebalanceReply()

@@ -5,6 +5,8 @@ A network of the same name that an operator has created takes precedence.
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from daemon.node.errors import Refused
 from daemon.state.services import external_name
 from proto import control_pb2 as control
@@ -29,8 +31,7 @@ def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) ->
         if name in created and name != BRIDGE
     ]
     modes = {key: name for key, name in named.items() if name not in created}
-    settled = control.AppSpec()
-    settled.CopyFrom(app)
+    settled = deepcopy(app)
     for key in modes:
         del settled.networks[key]
     for name in sorted(settled.services):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from dataclasses import replace
 
 from daemon.node.errors import Kind, Refused
@@ -80,8 +81,7 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
         return app
     if (app.tenant or DEFAULT_TENANT) in Strictness(store):
         return app
-    settled = control.AppSpec()
-    settled.CopyFrom(app)
+    settled = deepcopy(app)
     for name in unconfined:
         settled.services[name].container.apparmor_profile = ""
     return settled

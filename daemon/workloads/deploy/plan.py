@@ -8,6 +8,7 @@ being removed; the orchestrator stops their tasks and deletes them. Volumes outl
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import cache, partial
 
@@ -230,8 +231,7 @@ class _Deploy:
                 self.draft.create(network)
                 self.reply.networks_created.append(name)
                 continue
-            network = objects.Network()
-            network.CopyFrom(before)
+            network = deepcopy(before)
             network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
             network.closed, network.shared_name = spec.closed, spec.shared_name
             _set_labels(network.meta, spec.labels)
@@ -327,8 +327,7 @@ class _Deploy:
     def _update(self, before: objects.Service, spec: objects.ServiceSpec) -> None:
         name = before.meta.name
         spec = with_restart(before.spec, spec)
-        after = objects.Service()
-        after.CopyFrom(before)
+        after = deepcopy(before)
         after.spec.CopyFrom(spec)
         after.removing = False
         reasons, quiet_reasons = spec_changes(before.spec, spec)

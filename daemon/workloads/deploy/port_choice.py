@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.host_listeners import listener_at
@@ -19,8 +20,7 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
     (EXHAUSTED)."""
     if not any(port.published_last for spec in app.services.values() for port in spec.ports):
         return app
-    settled = control.AppSpec()
-    settled.CopyFrom(app)
+    settled = deepcopy(app)
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
     own = {service.meta.id for service in known.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}

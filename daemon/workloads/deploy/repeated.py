@@ -5,6 +5,8 @@ The second plan finds nothing to change. Reporting that would end the command be
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -26,8 +28,7 @@ def original_reply(
         for service in store.table(objects.Service).by("app", (stored.meta.tenant, stored.meta.name))
         if service.deployed == stored.generation
     }
-    reply = control.PlanAppReply()
-    reply.CopyFrom(planned)
+    reply = deepcopy(planned)
     for change in reply.changes:
         service = deployed.get(change.service)
         if service is not None and change.action == Change.UNCHANGED:

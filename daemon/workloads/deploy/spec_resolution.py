@@ -31,8 +31,7 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
     """Returns the app with SETTLED_FIELDS cleared, or the same app if the client set none."""
     if not any(_settled_fields(app)):
         return app
-    cleared = control.AppSpec()
-    cleared.CopyFrom(app)
+    cleared = deepcopy(app)
     for message, name in list(_settled_fields(cleared)):
         message.ClearField(name)
     return cleared
@@ -66,8 +65,7 @@ def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.App
     if not any(spec.HasField("autoscale") or spec.zones.counts for spec in app.services.values()):
         return app
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
-    settled = control.AppSpec()
-    settled.CopyFrom(app)
+    settled = deepcopy(app)
     for name in sorted(settled.services):
         resolve_replicas(known.get(name), settled.services[name])
         settle_slots(store, name, known.get(name), settled.services[name])

@@ -11,6 +11,7 @@ task's requirements (constraints, resources, required affinities) and match its 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 
 import numpy as np
@@ -121,8 +122,7 @@ class Balance:
         """Counts the task on its target host from now on."""
         hosts, tasks = self._scheduler.hosts, self._tasks[move.task.service_id]
         self._scheduler.move(move.task, hosts.index[move.source.meta.id], hosts.index[move.target.meta.id])
-        there = objects.Task()
-        there.CopyFrom(move.task)
+        there = deepcopy(move.task)
         there.node_id = move.target.meta.id
         tasks[tasks.index(move.task)] = there
         self._loads = None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import chain
@@ -410,8 +411,7 @@ def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
         return candidate
     volumes = []
     for volume in candidate.volumes:
-        bound = objects.Volume()
-        bound.CopyFrom(volume)
+        bound = deepcopy(volume)
         bound.node_id = volume.node_id or where.get(volume.meta.id, "")
         volumes.append(bound)
     return replace(candidate, volumes=volumes)

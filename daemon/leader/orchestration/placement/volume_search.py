@@ -8,6 +8,7 @@ number, so the data with the highest number is the newest. Older data is used on
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import deepcopy
 
 from daemon.state import claims
 from daemon.state.backups import is_guarded
@@ -65,8 +66,7 @@ def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> N
 
 def take_found(draft: Draft, volume: Volume, node: Node) -> None:
     """Makes the data found on that host the volume's data. Changes `volume` in place."""
-    find = VolumeFind()
-    find.CopyFrom(volume.search.finds[node.meta.id])
+    find = deepcopy(volume.search.finds[node.meta.id])
     if node.meta.id != volume.node_id:
         stop_users(draft, volume, f"the data of volume {volume.meta.name} were found on {node.meta.name}")
     _end(volume)

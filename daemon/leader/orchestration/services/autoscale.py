@@ -15,6 +15,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.autoscale_loads import Load
@@ -150,8 +151,7 @@ def apply_decision(
             return None
         if not other and _as_shown(known.loads) == _as_shown(format_loads(loads)):
             return None
-    after = objects.Service()
-    after.CopyFrom(service)
+    after = deepcopy(service)
     note = after.autoscaling
     note.state, note.message, note.looked_unix_ms = decision.state, decision.message, now_ms
     del note.loads[:]

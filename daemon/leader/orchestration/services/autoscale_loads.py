@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.canary import problem_in, value_in
@@ -65,8 +66,7 @@ class LoadSmoother:
 def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
     if before is None:
         return now
-    mixed = TaskLoad()
-    mixed.CopyFrom(now)
+    mixed = deepcopy(now)
     if before.cpu_known and now.cpu_known:
         mixed.cpu_millis = round(before.cpu_millis + weight * (now.cpu_millis - before.cpu_millis))
     known = {value.metric: value.value for value in before.scraped if value.known}

@@ -7,6 +7,7 @@ A rollback is an ordinary change: it increments the generation and adopts the ta
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
@@ -22,7 +23,6 @@ from daemon.state.task_spec import spec_of_any
 from daemon.state.tasks import named_volumes
 from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Http
 from raft.store import Store
 
 REVISIONS_MAX = 10  # of a service, besides the present one
@@ -140,8 +140,7 @@ def plan_revert(
     """Returns the rolled-back service and all changes that the rollback needs. The replica count, autoscaling and
     the service's labels stay as they are. Raises Refused if something that the revision used is gone or has another
     holder."""
-    after = objects.Service()
-    after.CopyFrom(service)
+    after = deepcopy(service)
     after.spec.CopyFrom(revision.spec)
     after.spec.replicas = service.spec.replicas
     for name in ("autoscale", "zones"):
@@ -174,8 +173,7 @@ def plan_revert(
 
 def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
     """Keeps the current routes, so no open route or expired certificate returns. Only port and protocol roll back."""
-    was = Http()
-    was.CopyFrom(earlier.http)
+    was = deepcopy(earlier.http)
     earlier.ClearField("http")
     if present.HasField("http"):
         earlier.http.CopyFrom(present.http)

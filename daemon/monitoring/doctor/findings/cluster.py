@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 from itertools import islice
 from statistics import median
@@ -138,8 +139,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
     for node_id, answer in facts.answers.items():
         if isinstance(answer, Answer):
             for own in answer.reply.findings:
-                finding = Finding()
-                finding.CopyFrom(own)
+                finding = deepcopy(own)
                 finding.where = names.get(node_id, node_id)
                 found.append(finding)
     found += _conditions(facts, names)

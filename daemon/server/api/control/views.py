@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 from itertools import accumulate, islice
 from typing import Any, TypeVar, cast
 
@@ -64,8 +65,7 @@ def without_history(service: objects.Service) -> objects.Service:
     """Returns the service without its earlier revisions, which can be many times its size."""
     if not service.revisions:
         return service
-    found = objects.Service()
-    found.CopyFrom(service)
+    found = deepcopy(service)
     found.ClearField("revisions")
     return found
 
