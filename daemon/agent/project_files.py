@@ -15,7 +15,7 @@ from daemon.node.host.view import HostView
 from daemon.state.images import project_file_digests
 from proto import objects_pb2 as objects
 from runtime.runtime import Runtime
-from storage.project_files import CHANGED_TOLD_MAX, Owner, ProjectFiles, changed_names
+from storage.project_files import CHANGED_SHOWN_MAX, Owner, ProjectFiles, changed_names
 from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ class ProjectFilesAgent:
             found[digest] = self._files.path(digest, owner)
             if found[digest].is_dir():
                 continue
-            image = await self._images.hold(digest, sources[digest], progress)
+            image = await self._images.ensure_fetched(digest, sources[digest], progress)
             async with self._unpacking:
                 await self._unpack(digest, owner, image.meta.created_unix_ms)
         return found
@@ -66,19 +66,19 @@ class ProjectFilesAgent:
     async def changed(self, task: objects.Task) -> str:
         """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
         parts = []
-        for shipped, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
+        for source, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
             try:
-                files = self._files.path(shipped.digest, await self._owner(task))
+                files = self._files.path(source.digest, await self._owner(task))
                 names = await trio.to_thread.run_sync(changed_names, files, copy)
             except Exception as error:  # it may have ended before they were there
                 logger.debug(
-                    "task %s: what it has changed of %s is not known: %s", task.meta.name, shipped.source, error
+                    "task %s: what it has changed of %s is not known: %s", task.meta.name, source.source, error
                 )
                 continue
             if names:
-                more = f" and {len(names) - CHANGED_TOLD_MAX} more" if len(names) > CHANGED_TOLD_MAX else ""
-                said = "" if shipped.file else f" ({', '.join(names[:CHANGED_TOLD_MAX])}{more})"
-                parts.append(f"{shipped.source}{said}")
+                more = f" and {len(names) - CHANGED_SHOWN_MAX} more" if len(names) > CHANGED_SHOWN_MAX else ""
+                detail = "" if source.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
+                parts.append(f"{source.source}{detail}")
         return f"its changes to {' and '.join(parts)} are not kept" if parts else ""
 
     async def clean_up(self, ended: objects.Task) -> None:

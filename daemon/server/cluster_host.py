@@ -15,7 +15,7 @@ from daemon.agent.volumes.disks import unmount_all
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
 from daemon.network.sites.agent import TunnelAgent
-from daemon.network.sites.directory import Paths
+from daemon.network.sites.directory import PeerAddresses
 from daemon.network.sites.roster import load_roster
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import raft_settings
@@ -60,7 +60,7 @@ class ClusterHost:
         self._tls = NodeTls(identity)
         self._view = HostView()
         roster = load_roster(identity.folder, identity.cluster_id)
-        self._paths = Paths(identity.cluster_id, identity.node_id, self._view, roster)
+        self._paths = PeerAddresses(identity.cluster_id, identity.node_id, self._view, roster)
         self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(

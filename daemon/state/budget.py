@@ -21,7 +21,8 @@ from daemon.state.cordons import cordons_of
 from daemon.state.draft import Draft
 from daemon.state.services import gets_traffic, is_global, slots_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, assigned, done_well, named_volumes, serving, wanted
+from daemon.state.tasks import age_key, alive, assigned, done_well, serving, wanted
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from spec.rollout import MILLION
 
@@ -140,11 +141,6 @@ def drain_waits(
         taken_first = task.slot in waiting or stops_first(spec_of(task)) or is_global(spec_of(task))
         if taken_first and (why := refusal(service, tasks, nodes, task)):
             yield task, f"{task.meta.name} stays on {node.meta.name} for now: {why}"
-
-
-def stops_first(spec: objects.ServiceSpec) -> bool:
-    """Returns whether a task must end before its replacement starts, as it has named volumes or is stateful."""
-    return bool(named_volumes(spec)) or spec.HasField("stateful")
 
 
 def budget_text(budget: objects.DisruptionBudget) -> str:

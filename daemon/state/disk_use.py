@@ -1,4 +1,5 @@
-"""Accounts for what tenants write outside sized volumes, and describes tasks that hosts stopped for it. Pure."""
+"""Accounts for the space that tenants occupy outside fixed-size volumes (`written_bytes`), and describes the tasks
+that hosts stopped for it. Pure."""
 
 from __future__ import annotations
 

@@ -62,10 +62,10 @@ CASES = {
     "balancing by load": Case(
         "load balancing", "daemon.leader.load_weights.plan._base", {"balance": {"policy": "least-loaded"}}
     ),
-    "alerts": Case("alerts", "daemon.monitoring.alerts.object_problems._of_service"),
+    "alerts": Case("alerts", "daemon.monitoring.alerts.conditions._of_service"),
     "alert rules on hosts": Case(
         "alert rules",
-        "daemon.monitoring.alerts.host_problems._format_excess",
+        "daemon.monitoring.alerts.local_symptoms._format_excess",
         {"alerts": {"rules": [{"name": "busy", "cpu": "90%"}]}},
     ),
     "log alerts": Case(

@@ -205,7 +205,7 @@ class ImageAgent:
             if digest not in self._ready:
                 await self._make_ready(digest, name)
 
-    async def hold(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
+    async def ensure_fetched(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
         """Fetches a project's files if necessary, without unpacking them. Raises TaskFailure."""
         async with self._reporting_progress(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
             await self._make_ready(digest, name, unpack=False)

@@ -12,7 +12,7 @@ from daemon.agent.session.connection import Leader
 from daemon.agent.tasks.volumes import FenceKill, TaskVolume
 from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable
-from daemon.agent.volumes.role import RETRY_S, Copy, Host, Role, format_error
+from daemon.agent.volumes.role import RETRY_S, Copy, Role, VolumeHost, format_error
 from daemon.state.claims import copy_on, live_copies
 from proto.objects_pb2 import Volume
 from proto.process import clock
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 class HostVolumes:
-    def __init__(self, host: Host, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
+    def __init__(self, host: VolumeHost, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self.host = host
         self.renewer = Renewer(host.holds, host.peers, leader, thread)
         self._changed = Signal()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.agent.volumes.primary import Primary
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.node.metrics import Family, Owner, Sample, family
 from daemon.state.claims import live_copies
 from daemon.state.tenants import tenant_of
@@ -19,7 +19,7 @@ def volume_labels(tenant: str, app: str, name: str) -> dict[str, str]:
     return {"volume": f"{app}/{name}".removeprefix("/")} | ({"tenant": tenant} if tenant != DEFAULT_TENANT else {})
 
 
-def volume_metrics(host: Host) -> Iterator[Family]:
+def volume_metrics(host: VolumeHost) -> Iterator[Family]:
     lags, sizes = [], []
     for role in host.roles.values():
         if not isinstance(role, Primary):

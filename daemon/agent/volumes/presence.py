@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
-from daemon.agent.volumes.role import RETRY_S, Host
+from daemon.agent.volumes.role import RETRY_S, VolumeHost
 from proto.objects_pb2 import Volume
 from proto.process import beat
 from proto.process.signals import Signal
@@ -35,7 +35,7 @@ SEARCH_S = 2.0  # while data are missing
 class Presence:
     def __init__(
         self,
-        host: Host,
+        host: VolumeHost,
         plain: LocalVolumes,
         open_claimed: OpenVolume,
         may_still_write: Callable[[Volume], bool] = lambda _: False,

@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.replication import Point, Sending
-from daemon.agent.volumes.role import Host, Role, format_error
+from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.state.volumes import uses
@@ -35,7 +35,7 @@ UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 class Primary(Role):
     _sending: Sending
 
-    def __init__(self, host: Host, volume: Volume) -> None:
+    def __init__(self, host: VolumeHost, volume: Volume) -> None:
         super().__init__(host, volume)
         self._dirty = True  # it may have changed since the newest point
         self._due_s = 0.0  # of the next point
@@ -352,7 +352,7 @@ class Primary(Role):
         return math.inf
 
 
-async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
+async def usable(host: VolumeHost, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
     """Waits until tasks may use the volume. Raises StorageFailure if it has a problem."""
     began_s, told = trio.current_time(), False
     while True:
@@ -369,7 +369,7 @@ async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambd
 
 
 @contextlib.asynccontextmanager
-async def visit(host: Host, volume_id: str) -> AsyncIterator[Driver]:
+async def visit(host: VolumeHost, volume_id: str) -> AsyncIterator[Driver]:
     """Keeps a volume mounted and on this host."""
     role = None
     with trio.move_on_after(SOURCE_S_MAX):

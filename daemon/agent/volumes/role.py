@@ -46,7 +46,7 @@ def format_error(error: BaseException) -> str:
 
 
 @dataclass
-class Host:
+class VolumeHost:
     """Holds what all roles of a host share."""
 
     node_id: str
@@ -74,7 +74,7 @@ class Host:
 class Role:
     """Runs steps until `scope` is cancelled. The base class, for a volume that is no longer here, does nothing."""
 
-    def __init__(self, host: Host, volume: Volume) -> None:
+    def __init__(self, host: VolumeHost, volume: Volume) -> None:
         self.host = host
         self.volume = volume
         self.id = volume.meta.id

@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, visit
-from daemon.agent.volumes.role import Copy, Host
+from daemon.agent.volumes.role import Copy, VolumeHost
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
 from proto import storage_pb2 as messages
@@ -26,7 +26,7 @@ VIEW_LAG_S_MAX = 5.0  # the caller may have heard of a change before this host
 
 
 class VolumeServing:
-    def __init__(self, host: Host, presence: Presence) -> None:
+    def __init__(self, host: VolumeHost, presence: Presence) -> None:
         self._host = host
         self._presence = presence
 

@@ -7,12 +7,12 @@ import trio
 from daemon.agent.usage.samples import VolumeSample
 from daemon.agent.volumes import space
 from daemon.agent.volumes.primary import Primary
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.disk_space import used_and_total_bytes
 from spec.volumes.storage import Can, capabilities
 
 
-async def sample_volumes(host: Host) -> list[VolumeSample]:
+async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
     """Samples the mounted volumes, leaving out those that do not answer in time."""
     found: list[VolumeSample] = []
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 
 from daemon.agent.reports import Reports
 from daemon.agent.usage.samples import UsageSample
-from daemon.monitoring.alerts.host_problems import RuleInputs, symptoms_of
+from daemon.monitoring.alerts.local_symptoms import RuleInputs, symptoms_of
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.findings.host import HostFacts
 from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS

@@ -18,8 +18,8 @@ from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
+from daemon.monitoring.alerts.conditions import AlertContext, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
-from daemon.monitoring.alerts.object_problems import AlertContext, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
 from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open

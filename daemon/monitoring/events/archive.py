@@ -60,7 +60,7 @@ class EventArchive:
         self.revision = store.revision  # up to which it has followed the store
         self.changed = Signal()
         self.gap_opened = trio.Event()
-        self.filled = trio.Event()  # the other voters were asked since the last gap opened
+        self.backfill_tried = trio.Event()  # the other voters were asked since the last gap opened
 
     async def follow(self) -> None:
         """Derives events from the store's changes until cancelled."""
@@ -93,7 +93,7 @@ class EventArchive:
         with trio.move_on_after(FILL_WAIT_S_MAX):
             while self.revision < revision:
                 await self.changed.next.wait()
-            await self.filled.wait()
+            await self.backfill_tried.wait()
 
     async def read(
         self, wanted: EventFilter, start: EventPosition | None, count: int, newest_first: bool = False
@@ -104,15 +104,15 @@ class EventArchive:
         """
         count, sign = min(count, self.READ_MAX), -1 if newest_first else 1
         found = {
-            place: event
+            position: event
             for _, events in self._unwritten
-            for place, event in events
-            if start is None or (place < start if newest_first else place > start)
+            for position, event in events
+            if start is None or (position < start if newest_first else position > start)
         }
         with contextlib.suppress(Refused):
             found.update(await self._run_in_thread(self._file.read, wanted, start, count, newest_first))
         places = sorted(found)[::sign][:count]
-        events = [(place, found[place]) for place in places if wanted.matches(found[place])]
+        events = [(position, found[position]) for place in places if wanted.matches(found[position])]
         return events, places[-1] if len(places) == count else None
 
     # ---- between voters -------------------------------------------------------------------------------
@@ -152,8 +152,8 @@ class EventArchive:
 
     def _open_gap(self) -> None:
         self.gap_opened.set()
-        if self.filled.is_set():
-            self.filled = trio.Event()
+        if self.backfill_tried.is_set():
+            self.backfill_tried = trio.Event()
 
     async def _flush(self) -> bool:
         if not (waiting := list(self._unwritten)):

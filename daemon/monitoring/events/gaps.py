@@ -30,11 +30,11 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
             answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
             done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)
         if not archive.gap_opened.is_set():
-            archive.filled.set()
+            archive.backfill_tried.set()
         with trio.move_on_after(math.inf if done else backoff.delay):
             await archive.gap_opened.wait()
         backoff.record(succeeded=archive.gap_opened.is_set())
-        await trio.sleep(0 if not archive.filled.is_set() else RETRY_S_MIN)
+        await trio.sleep(0 if not archive.backfill_tried.is_set() else RETRY_S_MIN)
 
 
 def _others(voter: VoterContext) -> list[objects.Node]:

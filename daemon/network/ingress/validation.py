@@ -16,7 +16,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.orchestration.services.secrets import newest_of
 from daemon.network.ingress.accepted_routes import AcceptedRoutes, digests_of
 from daemon.network.ingress.auth import check_auth
-from daemon.network.ingress.certificates.user_provided import certificate_warnings
+from daemon.network.ingress.certificates.own_certificate_expiry import certificate_warnings
 from daemon.network.ingress.sample_host import sample_proxy, sample_services
 from daemon.node.config.settings import proxy_settings
 from daemon.node.errors import Kind, Refused, about

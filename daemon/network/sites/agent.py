@@ -1,4 +1,4 @@
-"""Keeps this host's tunnel between sites in sync with `Paths`. It is idle unless the cluster is stretched."""
+"""Keeps this host's tunnel between sites in sync with `PeerAddresses`. It is idle unless the cluster is stretched."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from daemon.network.sites.directory import Paths, node_key
+from daemon.network.sites.directory import PeerAddresses, node_key
 from daemon.network.sites.plan import peer_of
 from daemon.network.sites.roster import save_roster
 from daemon.node.identity.identity import Identity
@@ -37,7 +37,7 @@ async def _nothing(_node_ids: Collection[str]) -> None:
 class TunnelAgent:
     """Reconciles the tunnel, and calls `rerouted` with the ids of hosts that are now reached at another address."""
 
-    def __init__(self, identity: Identity, paths: Paths, open_tunnel: Callable[[], SiteTunnel]) -> None:
+    def __init__(self, identity: Identity, paths: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]) -> None:
         self.problem = ""  # error message: why this host reaches no other site
         self.rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
         self._identity = identity

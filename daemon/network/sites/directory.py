@@ -20,7 +20,7 @@ def node_key(node: objects.Node) -> str:
     return node.meta.id
 
 
-class Paths:
+class PeerAddresses:
     """Derives paths from the host's view. A roster takes precedence until a leader has sent something newer."""
 
     def __init__(self, cluster_id: str, node_id: str, view: HostView, roster: SiteRoster | None) -> None:

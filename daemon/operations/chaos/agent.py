@@ -37,8 +37,8 @@ class ChaosAgent:
             try:
                 async with self._beginning:
                     process_id = await self._runtime.first_process(request.task_id)
-                    holding = await trio.to_thread.run_sync(self._prepare, request, process_id)
-                    await stack.enter_async_context(hold_fault(holding, fault.duration_ms))
+                    resources = await trio.to_thread.run_sync(self._prepare, request, process_id)
+                    await stack.enter_async_context(hold_fault(resources, fault.duration_ms))
             except (RuntimeFailure, NetworkError, OSError) as error:
                 raise Refused(f"the fault did not begin: {error}", Kind.NOT_POSSIBLE) from error
             await send(HoldFaultReply())
@@ -58,14 +58,14 @@ class ChaosAgent:
                 return FaultResources(*self._filler(process_id, request.fault, request.isolated), groups=groups)
         raise Refused("a kill is no fault that lasts")
 
-    def _filler(self, process_id: int, fault: TaskFault, isolated: bool) -> tuple[int, int]:
+    def _filler(self, process_id: int, fault: TaskFault, tenant_isolated: bool) -> tuple[int, int]:
         """Returns the descriptor of an empty unlinked file in the task's folder, and its target size in bytes."""
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
             stack.callback(os.close, folder := open_in_root(root, fault.path, os.O_RDONLY | os.O_DIRECTORY))
             info = os.fstat(folder)
             own = info.st_dev in _tmpfs_devices(process_id) - _tmpfs_devices(os.getpid())
-            if isolated and not own:
+            if tenant_isolated and not own:
                 raise Refused(
                     f"{fault.path} is on a disk that other tenants use too; mount a tmpfs there", Kind.NOT_POSSIBLE
                 )

@@ -1,4 +1,5 @@
-"""Fetches the roster from the voters' join ports when a host of a stretched cluster gets no session.
+"""Fetches the roster, the few hosts that a tunnel to the leader needs, from the voters' join ports. A host does so
+when it gets no session in a stretched cluster, which is one that spans several sites.
 
 That port is reached outside the tunnel. So a host can reconnect after the voters were replaced while it was away,
 and a removed host, which no tunnel accepts any more, learns of its removal.
@@ -11,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from daemon.network.sites.directory import Paths
+from daemon.network.sites.directory import PeerAddresses
 from daemon.node.errors import Refused
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem
@@ -36,7 +37,7 @@ class RosterClient:
     def __init__(
         self,
         identity: Identity,
-        paths: Paths,
+        paths: PeerAddresses,
         sockets: Sockets,
         stored_voters: Callable[[], Iterable[objects.Node]],
         connected: Callable[[], bool],

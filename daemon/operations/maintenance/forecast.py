@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.services.drain import lasting_obstacles
 from daemon.operations.maintenance.safety import Obstacle
-from daemon.state.budget import budget_status, budget_text, has_budget, missing_member, stops_first
+from daemon.state.budget import budget_status, budget_text, has_budget, missing_member
 from daemon.state.claims import outlives_host
 from daemon.state.cordons import cordons_of
 from daemon.state.images import image_of_digest, replaced_image, scopes_for
@@ -23,6 +23,7 @@ from daemon.state.services import is_global, is_job, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, has_local_data, named_volumes, serving
 from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.tenants import drain_wait_ms

@@ -12,7 +12,7 @@ from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.moved_leader import MovedLeader
 from daemon.agent.session.transport import LocalTransport, RemoteTransport, Transport
 from daemon.leader.context import VoterContext
-from daemon.network.sites.directory import Paths
+from daemon.network.sites.directory import PeerAddresses
 from daemon.node.config.sections import Config
 from daemon.node.host.state_advice import state_advice, with_advice
 from daemon.node.host.view import HostView
@@ -33,7 +33,7 @@ class LeaderLink:
         datagrams: ProbeSocket,
         places: VoterDirectory,
         voter: VoterContext | None,
-        paths: Paths,
+        paths: PeerAddresses,
     ) -> None:
         self._node_id = node_id
         self._peers = peers

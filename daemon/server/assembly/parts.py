@@ -36,7 +36,7 @@ from daemon.agent.volumes.agent import HostVolumes
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.removal import VolumeRemover
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.agent.volumes.usage import sample_volumes
 from daemon.leader.context import VoterContext, require_voter
@@ -66,7 +66,7 @@ from daemon.node.rpc.trust import Trust
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
-from daemon.server.api.task_file_contents import read_contents
+from daemon.server.api.task_secrets import read_contents
 from daemon.server.assembly.leader_link import LeaderLink
 from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
@@ -185,7 +185,7 @@ class Parts:
         )
 
         holds = machine.holds()
-        host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
+        host = VolumeHost(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
         self.presence = Presence(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
         self.serving = VolumeServing(host_volumes.host, self.presence)

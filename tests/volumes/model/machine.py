@@ -22,7 +22,7 @@ from daemon.agent.volumes.leases import LeasePlan
 from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeRemover
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
 from daemon.node.host.system import System
@@ -109,7 +109,7 @@ class Machine:
         holds.save()
         peers = SimpleNamespace(channel=lambda node_id, *_: (self.node_id, node_id))
         disks = Disks(self._config, holds, self.reports)
-        host = Host(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
+        host = VolumeHost(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
         host.promises = Promises(-math.inf)
         keeper = HostVolumes(host, lambda: None, RenewalThread())
         self.renewer = keeper.renewer = _Renewer(holds)

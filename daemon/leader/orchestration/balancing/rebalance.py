@@ -21,7 +21,7 @@ from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbers
 from daemon.leader.orchestration.placement.ranking import spread_keys
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
-from daemon.state.budget import budget_status, has_budget, stops_first
+from daemon.state.budget import budget_status, has_budget
 from daemon.state.companions import format_shared, is_companion, owner_name, sharing_services
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
@@ -29,6 +29,7 @@ from daemon.state.migration import READY_MS_MAX, begin_move, is_move, is_rebalan
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, pending, settled, wanted
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from proto.rules.levels import WORKLOADS_LEVEL

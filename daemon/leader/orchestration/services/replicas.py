@@ -45,7 +45,7 @@ from daemon.leader.orchestration.services.rollout import (
     waits_for_dependencies,
 )
 from daemon.state import tasks as restart_plan
-from daemon.state.budget import may_disrupt, stops_first
+from daemon.state.budget import may_disrupt
 from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
 from daemon.state.disconnected import kept_slots
@@ -80,6 +80,7 @@ from daemon.state.tasks import (
     settled_at_unix_ms,
     wanted,
 )
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 
 DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cryptography import x509
 
-from daemon.network.ingress.certificates.user_provided import ContentOf, described
+from daemon.network.ingress.certificates.own_certificate_expiry import ContentOf, described
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import validity_unix_ms
 from daemon.state.draft import Draft

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.agent.tasks.runner import TaskRunner
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VIEW_LAG_S_MAX
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller
@@ -55,7 +55,7 @@ async def _check_reachable(repository: Repository, access: BackupAccess) -> None
 class BackupAgent:
     """Runs the backup jobs that the leader sends. `running` returns the tasks whose containers are running."""
 
-    host: Host
+    host: VolumeHost
     hooks: Hooks
     maker: BackupMaker
     restorer: Restorer

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.volumes.role import Host
+from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VIEW_LAG_S_MAX, VolumeServing
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.retries import enter_phase
@@ -35,7 +35,7 @@ SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the
 
 @dataclass(frozen=True)
 class BackupMaker:
-    host: Host
+    host: VolumeHost
     serving: VolumeServing
     hooks: Hooks
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.leader.context import VoterContext, require_voter
 from daemon.node.rpc.caller import Caller, require_node
-from daemon.server.api.task_file_contents import read_contents
+from daemon.server.api.task_secrets import read_contents
 from proto import host_pb2 as host
 
 

@@ -14,7 +14,7 @@ import trio
 from bench.scale.worker import node as plain_node
 from daemon.agent.network.plan import NetworkView
 from daemon.network.sites.agent import TunnelAgent
-from daemon.network.sites.directory import Paths
+from daemon.network.sites.directory import PeerAddresses
 from daemon.network.sites.plan import peer_of
 from daemon.network.sites.roster import load_roster, save_roster
 from daemon.node.host.view import HostView
@@ -76,7 +76,7 @@ def test_a_packet_between_any_two_sites_is_taken_at_every_hop(seed: int) -> None
 def test_zones_without_a_public_address_change_nothing() -> None:
     items = node(0, "a"), node(1, "b")
     view = view_of(cluster(None), *items)
-    paths, desired = Paths("c", "n0", view, None), NetworkView("n0").desired(view)
+    paths, desired = PeerAddresses("c", "n0", view, None), NetworkView("n0").desired(view)
     other = items[1].node
     assert paths.address_of("n1", other.address) == address_from(None, other, False) == other.address
     assert not paths.nodes and desired.hosts.get("n1").address == other.address
@@ -85,7 +85,7 @@ def test_zones_without_a_public_address_change_nothing() -> None:
 def test_no_private_address_of_another_site_is_dialled_or_trusted() -> None:
     view = view_of(cluster(None), node(0, "a"), node(1, "b", True, "192.168.1.5"), node(2, "c", address="192.168.1.6"))
     network, index, rules = NetworkView("n0"), DesiredIndex(), RulesetPlan("fwx0", "fwt*")
-    paths = Paths("c", "n0", view, None)
+    paths = PeerAddresses("c", "n0", view, None)
 
     def follow(relay: str | None) -> set[str]:
         view.apply(HostState(put=[cluster(relay)]))
@@ -102,9 +102,9 @@ def test_no_private_address_of_another_site_is_dialled_or_trusted() -> None:
 
 def test_the_roster_gives_the_paths_before_any_state(tmp_path: Folder) -> None:
     view = view_of(cluster("n2"), node(0, "a"), node(1, "b", True), node(2, "c", True), node(3, "d"))
-    save_roster(tmp_path, Paths("c", "n0", view, None).roster())
+    save_roster(tmp_path, PeerAddresses("c", "n0", view, None).roster())
     assert load_roster(tmp_path, "another cluster") is None
-    paths = Paths("c", "n0", HostView(), load_roster(tmp_path, "c"))
+    paths = PeerAddresses("c", "n0", HostView(), load_roster(tmp_path, "c"))
     assert {each.meta.id for each in paths.nodes} == {"n0", "n1", "n2"} and paths.address_of("n1", "") == "198.19.0.2"
     (tmp_path / ROSTER_FILE).write_bytes(b"\xff")
     assert load_roster(tmp_path, "c") is None
@@ -113,7 +113,7 @@ def test_the_roster_gives_the_paths_before_any_state(tmp_path: Folder) -> None:
 def test_the_work_for_a_change_does_not_grow_with_the_hosts() -> None:
     async def lines(hosts: int) -> int:
         view = view_of(cluster("n1"), *(node(n, f"z{n % 9}", public=n % 2 == 1) for n in range(hosts)))
-        paths = Paths("c", "n0", view, None)
+        paths = PeerAddresses("c", "n0", view, None)
         agent = TunnelAgent(SimpleNamespace(), paths, SimpleNamespace)
         agent._plan(paths.own, "n1")
         with counted() as work:
@@ -129,7 +129,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_hosts() -> None:
 def test_a_host_whose_node_is_gone_keeps_its_tunnel_until_it_leaves(tmp_path) -> None:
     """Its tasks still send to other sites, and without the tunnel's routes that would go to the default gateway."""
     view, tunnel = view_of(cluster("n1"), node(0, "a"), node(1, "b", public=True)), Mock()
-    paths = Paths("c", "n0", view, None)
+    paths = PeerAddresses("c", "n0", view, None)
     agent = TunnelAgent(SimpleNamespace(key=new_private_key(), folder=tmp_path), paths, lambda: tunnel)
 
     async def main() -> None:

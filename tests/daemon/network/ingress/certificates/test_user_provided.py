@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 
-from daemon.network.ingress.certificates.user_provided import certificate_warnings
+from daemon.network.ingress.certificates.own_certificate_expiry import certificate_warnings
 from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of
 from proto.http_pb2 import RouteTls
