@@ -28,7 +28,7 @@ from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refu
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2, control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
-from proto.rules.addresses import API_NAME, place_text
+from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.callers import METHODS
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, REGION, REGION_SILENT, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
@@ -441,7 +441,7 @@ def _open(target: Target, place: str) -> grpc.Channel:
         private_key=target.pem["key"],
         certificate_chain=target.pem["certificate"],
     )
-    address = place_text(*host_port(place))
+    address = host_port_text(*host_port(place))
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
 
 

@@ -29,7 +29,7 @@ from storage.trees import read_all
 
 _DIGEST = re.compile(r"sha256:([0-9a-f]{64})")
 _FRESH = ".new-"
-CHANGED_TOLD_MAX = 5
+CHANGED_SHOWN_MAX = 5
 
 
 @dataclass(frozen=True)

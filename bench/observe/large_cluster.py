@@ -153,7 +153,7 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
 async def _serve(folder: Path) -> None:
     store = Store()
     archive, audit = EventArchive(store, EventLog(), folder, os.statvfs), AuditIndex(store)
-    archive.filled.set()
+    archive.backfill_tried.set()
     async with trio.open_nursery() as nursery:
         for loop in (archive.follow, archive.write, audit.run):
             nursery.start_soon(loop)

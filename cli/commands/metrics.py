@@ -15,7 +15,7 @@ from cli.printing import output
 from proto import control_pb2, doctor_pb2
 from proto import objects_pb2 as objects
 from proto.contexts_pb2 import GetContextRequest
-from proto.rules.addresses import API_NAME, place_text
+from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.scraping import CLUSTER_WIDE, HOSTS_PATH, METRICS_NAME, SERVICES_PATH
 
 FOLDER = "/etc/prometheus/fairway"
@@ -53,7 +53,7 @@ def _configuration(options: argparse.Namespace) -> str:
     if others := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
         more = f" (and {len(others) - 1} more)" if others[1:] else ""
         output.warn(f"host {others[0]}{more} serves no metrics: it {why}")
-    places = [place_text(node.address, node.description.metrics_port.number) for node in voters]
+    places = [host_port_text(node.address, node.description.metrics_port.number) for node in voters]
     return configuration(reply.cluster.meta.name, places, PurePosixPath(options.folder or FOLDER))
 
 

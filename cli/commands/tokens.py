@@ -14,7 +14,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.join_addresses import entries_error
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
@@ -106,7 +106,7 @@ def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
 
 def join_addresses(reply: control_pb2.GetClusterReply, voters: Iterable[objects_pb2.Node]) -> list[str]:
     found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
-    return [place_text(host, port) if port else host for host, port in found if host]
+    return [host_port_text(host, port) if port else host for host, port in found if host]
 
 
 def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:

@@ -21,7 +21,7 @@ from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest,
 from proto.formats import keys, tickets
 from proto.formats.authorities import issuer_among, verified
 from proto.host_pb2 import JoinGreeting, JoinReply, JoinRequest
-from proto.rules.addresses import API_NAME, place_text
+from proto.rules.addresses import API_NAME, host_port_text
 
 M = TypeVar("M", bound=Message)
 
@@ -84,7 +84,7 @@ def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patien
     failures: dict[str, _Unusable] = {}
     while True:
         for address in ticket.addresses:
-            place = place_text(address.host, address.join_port)
+            place = host_port_text(address.host, address.join_port)
             if place in failures and not failures[place].transient:
                 continue
             try:
@@ -131,7 +131,7 @@ def _api_addresses(answered: VoterAddress, ticket: Ticket, voters: Iterable[Vote
 
 
 def api_place(address: VoterAddress) -> str:
-    return place_text(address.host, address.api_port)
+    return host_port_text(address.host, address.api_port)
 
 
 def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:

@@ -18,7 +18,7 @@ from proto.accounts_api_pb2 import Ticket
 from proto.oidc_api_pb2 import StoredLogin
 from proto.oidc_pb2 import OidcReply, OidcStep
 from proto.process import durable
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 if TYPE_CHECKING:
     from cli.oidc.steps import Result
@@ -96,7 +96,7 @@ def _note_certificate(login: StoredLogin, result: Result) -> None:
     """Also follows the voters and the CA, so that the link does not go stale."""
     credential, now_ms = result.answer.reply.credential, _now_ms()
     login.refresh_unix_ms, login.expires_unix_ms = now_ms + credential.valid_ms // 2, now_ms + credential.valid_ms
-    known = {place_text(each.host, each.api_port): each for each in (*credential.voters, *login.link.addresses)}
+    known = {host_port_text(each.host, each.api_port): each for each in (*credential.voters, *login.link.addresses)}
     addresses = [known[place] for place in result.answer.addresses]
     login.link.CopyFrom(Ticket(addresses=addresses, ca_sha256=login.link.ca_sha256, oidc=login.link.oidc))
     if len(cas := _CERTIFICATE.findall(credential.ca_certificate_pem)) == 1:  # no rotation is under way

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 
 from cli.failure import CommandFailed
-from proto.rules.addresses import address_in, place_text
+from proto.rules.addresses import address_in, host_port_text
 
 API_PORT_DEFAULT = 7443
 SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
@@ -94,7 +94,7 @@ def records_of(place: str) -> list[str]:
     if address_in(host) is not None:
         return [place]
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(place_text(str(each[4][0]), port) for each in found))[:RECORDS_MAX]
+    return list(dict.fromkeys(host_port_text(str(each[4][0]), port) for each in found))[:RECORDS_MAX]
 
 
 def why_unreachable(place: str, error: OSError) -> str:

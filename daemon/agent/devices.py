@@ -11,7 +11,7 @@ from daemon.agent.reports import Reports
 from proto import objects_pb2 as objects
 from proto.process import beat
 from runtime.cdi.devices import host_devices
-from runtime.cdi.folders import CdiFolders, missing_node
+from runtime.cdi.folders import CdiFolders, missing_device_file
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +55,7 @@ class DeviceAgent:
         registry = self._folders.look()
         problems, there = list(registry.problems), []
         for device in registry.devices.values():
-            missing = missing_node(device)
+            missing = missing_device_file(device)
             if missing is None:
                 there.append(device)
             else:

@@ -66,19 +66,19 @@ class ProjectFilesAgent:
     async def changed(self, task: objects.Task) -> str:
         """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
         parts = []
-        for source, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
+        for mounted, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
             try:
-                files = self._files.path(source.digest, await self._owner(task))
+                files = self._files.path(mounted.digest, await self._owner(task))
                 names = await trio.to_thread.run_sync(changed_names, files, copy)
             except Exception as error:  # it may have ended before they were there
                 logger.debug(
-                    "task %s: what it has changed of %s is not known: %s", task.meta.name, source.source, error
+                    "task %s: what it has changed of %s is not known: %s", task.meta.name, mounted.source, error
                 )
                 continue
             if names:
                 more = f" and {len(names) - CHANGED_SHOWN_MAX} more" if len(names) > CHANGED_SHOWN_MAX else ""
-                detail = "" if source.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
-                parts.append(f"{source.source}{detail}")
+                detail = "" if mounted.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
+                parts.append(f"{mounted.source}{detail}")
         return f"its changes to {' and '.join(parts)} are not kept" if parts else ""
 
     async def clean_up(self, ended: objects.Task) -> None:

@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Mapping
 
 from daemon.leader.writer import Writer
-from daemon.state.claims import is_leased, live_copies
+from daemon.state.claims import is_leased, retained_copies
 from daemon.state.draft import Draft
 from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
@@ -29,7 +29,7 @@ from storage.fence import WATCHDOG_S
 
 MARGIN_S = 2.0  # for the fence to act
 DRIFT = 1.01  # between the clocks of two hosts
-RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and the way back (daemon/operations/upgrade/trial.py)
+RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and its rollback (daemon/operations/upgrade/trial.py)
 Key = tuple[str, int]  # volume id, claim
 
 
@@ -105,7 +105,7 @@ def _longest_ms(store: Store, volume: Volume) -> int:
 
 def _terms(store: Store, volume: Volume) -> LeaseTerms:
     terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=Can.ATTACH in capabilities(volume.storage))
-    for copy in live_copies(volume):
+    for copy in retained_copies(volume):
         if (node := store.get(Node, copy.node_id)) is not None:
             terms.successors.add(
                 node_id=node.meta.id, name=node.meta.name, address=node.address, api_port=node.api_port

@@ -47,12 +47,12 @@ def copy_on(volume: Volume, node_id: str) -> VolumeCopy | None:
     return next((each for each in volume.copies if each.node_id == node_id), None)
 
 
-def live_copies(volume: Volume) -> list[VolumeCopy]:
+def retained_copies(volume: Volume) -> list[VolumeCopy]:
     return [each for each in volume.copies if not each.discard]
 
 
 def complete_copies(volume: Volume) -> list[VolumeCopy]:
-    return [each for each in live_copies(volume) if each.taken_unix_ms]
+    return [each for each in retained_copies(volume) if each.taken_unix_ms]
 
 
 def outlives_host(volume: Volume) -> bool:

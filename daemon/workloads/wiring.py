@@ -20,7 +20,7 @@ from daemon.server.api.control.serving import ControlServing
 from daemon.server.api.control.standalone import ControlStandalone
 from daemon.server.api.control.tenants import ControlTenants
 from daemon.server.api.host.images import ImagesApi
-from daemon.server.api.host.secrets import SecretsApi
+from daemon.server.api.host.task_secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
 from daemon.workloads.images.blob_sending import BlobSender

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from net.overlay.wireguard_plan import Observed, Peer
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 GET = b"get=1\n\n"
 
@@ -34,7 +34,7 @@ def set_request(
         address, bits = peer.allowed
         lines += [
             f"public_key={peer.public_key.hex()}",
-            *([f"endpoint={place_text(peer.endpoint, peer.port)}"] if peer.endpoint else []),
+            *([f"endpoint={host_port_text(peer.endpoint, peer.port)}"] if peer.endpoint else []),
             "replace_allowed_ips=true",
             f"allowed_ip={address}/{bits}",
             f"persistent_keepalive_interval={keepalive_seconds}",

@@ -61,7 +61,7 @@ def is_metadata(host: str) -> bool:
     return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
 
 
-def place_text(host: str, port: int) -> str:
+def host_port_text(host: str, port: int) -> str:
     """host:port, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

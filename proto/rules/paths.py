@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import cache
 
 from proto import objects_pb2 as objects
-from proto.rules.addresses import is_in, parse_address, place_text
+from proto.rules.addresses import host_port_text, is_in, parse_address
 
 ZONE_LABEL = "zone"
 # The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
@@ -82,7 +82,7 @@ def inner_pool_clash(name: str, address: str) -> str:
 
 def public_place(node: objects.Node) -> str:
     """As operators write it."""
-    return place_text(node.public_address, node.public_port) if node.public_port else node.public_address
+    return host_port_text(node.public_address, node.public_port) if node.public_port else node.public_address
 
 
 def read_public_place(text: str) -> tuple[str, int]:

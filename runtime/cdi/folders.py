@@ -106,7 +106,7 @@ def read(folders: Sequence[Path]) -> CdiRegistry:
     return CdiRegistry(found, chosen, tuple(problems + clashes))
 
 
-def missing_node(device: CdiDevice) -> CdiNode | None:
+def missing_device_file(device: CdiDevice) -> CdiNode | None:
     """A file that the device is made of and the host has not. Does I/O."""
     return next((node for node in device.edits.nodes if not node.complete and not _is_device(node.host_path)), None)
 

@@ -11,7 +11,7 @@ import pytest
 
 from runtime.cdi import edits as cdi_edits
 from runtime.cdi.devices import TOLD_BYTES_MAX, host_devices
-from runtime.cdi.folders import CdiFolders, CdiRegistry, missing_node, read
+from runtime.cdi.folders import CdiFolders, CdiRegistry, missing_device_file, read
 from runtime.cdi.model import CdiFault, CdiSpec
 from runtime.cdi.parse import YAML_BYTES_MAX, YAML_DEPTH_MAX, parse
 from runtime.errors import InvalidRequest
@@ -342,7 +342,7 @@ def test_a_device_that_is_gone_is_named() -> None:
         spec(devices=[device("a", "/dev/no-such-device"), device("b", "/etc/passwd"), device("c", "/dev/null")])
     )
     absent, no_device, good = found.devices
-    assert [missing_node(each) is None for each in (absent, no_device, good)] == [False, False, True]
+    assert [missing_device_file(each) is None for each in (absent, no_device, good)] == [False, False, True]
     with pytest.raises(InvalidRequest, match="/dev/no-such-device is not there any more"):
         cdi_edits.filled(absent.edits)
     with pytest.raises(InvalidRequest, match="/etc/passwd is not the device file"):

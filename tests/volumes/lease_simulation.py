@@ -141,7 +141,7 @@ class Host:
         if volume.claim.state == Claim.STATE_ACTIVE:
             world.counts["starts"] += not self.writing
             self.writing = True
-            for copy in claims.live_copies(volume):
+            for copy in claims.retained_copies(volume):
                 if hold.covers(copy.node_id) and world.linked(self.id, copy.node_id):
                     report.copies.add(id=copy.id, taken_unix_ms=1)
         if world.in_session(self):

@@ -17,7 +17,7 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from cli.transport.call_errors import refusal_code
 from proto import hands_pb2
 from proto.accounts_api_pb2 import CheckAccessRequest
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.metadata import MISSING_RIGHT, REVOKED
 
 CONNECTIONS_MAX = 128  # at once; further ones wait to be accepted
@@ -55,7 +55,7 @@ def port_forward(options: argparse.Namespace) -> int:
             listener = stack.enter_context(_listen(options.address, port))
             selector.register(listener, selectors.EVENT_READ, port)
             host, number = listener.getsockname()[:2]
-            shown = place_text(host, number)
+            shown = host_port_text(host, number)
             print(f"Forwarding {shown} -> {options.target} port {port.remote}", flush=True)
         connections = stack.enter_context(contextlib.closing(_Connections(cluster, options.target)))
         while connections.refusal is None:

@@ -13,7 +13,7 @@ from daemon.agent.tasks.volumes import FenceKill, TaskVolume
 from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable
 from daemon.agent.volumes.role import RETRY_S, Copy, Role, VolumeHost, format_error
-from daemon.state.claims import copy_on, live_copies
+from daemon.state.claims import copy_on, retained_copies
 from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.process.signals import Signal
@@ -119,7 +119,7 @@ class HostVolumes:
         self.renewer.follow(self._leased)
         for volume in leased:
             hold = self.host.holds.get(volume.meta.id, Hold())
-            covered = all(hold.covers(each.node_id) for each in live_copies(volume))
+            covered = all(hold.covers(each.node_id) for each in retained_copies(volume))
             if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
                 self.renewer.renew_now()
 

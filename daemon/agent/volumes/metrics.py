@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.metrics import Family, Owner, Sample, family
-from daemon.state.claims import live_copies
+from daemon.state.claims import retained_copies
 from daemon.state.tenants import tenant_of
 from proto.process import clock
 from spec.app import DEFAULT_TENANT
@@ -27,7 +27,7 @@ def volume_metrics(host: VolumeHost) -> Iterator[Family]:
         volume = role.volume
         owner = Owner(tenant_of(volume), volume.app)
         labels = volume_labels(*owner, volume.meta.name)
-        for copy in live_copies(volume):
+        for copy in retained_copies(volume):
             node, lag = host.view.node(copy.node_id), lag_ms(copy, clock.unix_ms())
             lag = clock.unix_ms() - volume.meta.created_unix_ms if lag is None else lag
             lags.append(Sample({**labels, "copy": node.meta.name if node else copy.node_id}, lag / 1000, "", owner))

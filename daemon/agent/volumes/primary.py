@@ -13,7 +13,7 @@ from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.replication import Point, Sending
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
-from daemon.state.claims import DELETE, GROW, is_lost, live_copies
+from daemon.state.claims import DELETE, GROW, is_lost, retained_copies
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import beat, clock
@@ -150,7 +150,7 @@ class Primary(Role):
         return 0 if record.primary and not record.released else wait_s
 
     def _covered_copies(self) -> list[VolumeCopy]:
-        return [each for each in live_copies(self.volume) if self.hold.covers(each.node_id)]
+        return [each for each in retained_copies(self.volume) if self.hold.covers(each.node_id)]
 
     async def _serve(self) -> float:
         volume, report = self.volume, self.report
@@ -272,7 +272,7 @@ class Primary(Role):
     async def _replicate(self) -> float:
         """Takes replication points at half the interval: the other half is for sending them."""
         volume, sending = self.volume, self._sending
-        copies = live_copies(volume) if is_incremental(volume.storage) else []
+        copies = retained_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
         sending.follow(self._covered_copies() if copies else ())

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from daemon.leader.orchestration.placement.candidate import resolve_image
 from daemon.leader.orchestration.placement.host_pools import settle_host_pools
 from daemon.leader.orchestration.placement.queue import place_pending
-from daemon.leader.orchestration.placement.volumes import VolumePlacement
+from daemon.leader.orchestration.placement.volume_failover import VolumePlacement
 from daemon.leader.orchestration.scope import Scope
 from daemon.leader.orchestration.services.drain import stop_overdue_tasks, stop_tied_tasks
 from daemon.leader.orchestration.services.floating_addresses import place_floating_addresses

@@ -36,7 +36,7 @@ from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.regions_pb2 import Region
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.webhooks_pb2 import Webhook
 
 HOST_S_MAX = 5.0
@@ -149,7 +149,7 @@ def _sample_hosts(nodes: Sequence[objects.Node], count: int) -> Sequence[objects
 def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
     """Returns why a host did not answer, phrased to follow its name."""
     if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
-        return f"does not answer at {place_text(node.address, node.api_port)}"
+        return f"does not answer at {host_port_text(node.address, node.api_port)}"
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return "runs a fairwayd that cannot be asked this; is it of an older version?"
     return f"answers: {error.details() or error.code().name.lower()}"

@@ -16,7 +16,7 @@ from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import call
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from raft.member import Member
 
 ASK_TIMEOUT_S = 1.0
@@ -123,5 +123,5 @@ async def _ask(context: VoterContext, node: objects.Node, answers: dict[str, hos
         )
     except grpc.aio.AioRpcError as error:
         silent = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
-        where = f"does not answer at {place_text(node.address, node.api_port)}"
+        where = f"does not answer at {host_port_text(node.address, node.api_port)}"
         answers[node.meta.id] = where if silent else error.details() or error.code().name.lower()

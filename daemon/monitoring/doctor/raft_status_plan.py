@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 ZONE_LABEL = "zone"
 UP_ROLES = ("leader", "follower", "candidate")
@@ -67,7 +67,7 @@ def _view(
         node_id=node.meta.id,
         name=node.meta.name,
         zone=node.meta.labels.get(ZONE_LABEL, ""),
-        address=place_text(node.address, node.raft_port) if node.address else "",
+        address=host_port_text(node.address, node.raft_port) if node.address else "",
         voter=node.meta.id in voters,
         last_heard_ms=-1,
         lag_entries=-1,

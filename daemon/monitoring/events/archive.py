@@ -111,9 +111,9 @@ class EventArchive:
         }
         with contextlib.suppress(Refused):
             found.update(await self._run_in_thread(self._file.read, wanted, start, count, newest_first))
-        places = sorted(found)[::sign][:count]
-        events = [(position, found[position]) for place in places if wanted.matches(found[position])]
-        return events, places[-1] if len(places) == count else None
+        positions = sorted(found)[::sign][:count]
+        events = [(position, found[position]) for position in positions if wanted.matches(found[position])]
+        return events, positions[-1] if len(positions) == count else None
 
     # ---- between voters -------------------------------------------------------------------------------
 

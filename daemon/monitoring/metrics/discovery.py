@@ -15,7 +15,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.paths import is_stretched
 from proto.rules.scraping import CLUSTER_LABEL, METRICS_PATH, query_parameters, without_query
 from raft.store import Store
@@ -38,7 +38,7 @@ async def host_targets(store: Store, visible: Visible) -> list[Group]:
             role = objects.NodeRole.Name(node.role).removeprefix("NODE_ROLE_").lower()
             labels = {CLUSTER_LABEL: cluster, "instance": node.meta.name, "__meta_fairway_host_role": role}
             labels |= _meta_labels("host", node.meta.labels) if visible(Owner()) else {}
-            groups.append({"targets": [place_text(_host_address(store, node), port)], "labels": labels})
+            groups.append({"targets": [host_port_text(_host_address(store, node), port)], "labels": labels})
     return groups
 
 
@@ -68,7 +68,7 @@ def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.
         labels = {"instance": f"{service.app}/{task.meta.name}", "slot": str(task.slot), "task": task.meta.id}
         labels |= {"host": node.meta.name, "__meta_fairway_host_address": node.address}
         labels |= {"__meta_fairway_task_ready": str(task.status.ready).lower()}
-        target = place_text(_host_address(store, node) if on_host else task.address, served.port)
+        target = host_port_text(_host_address(store, node) if on_host else task.address, served.port)
         groups.append({"targets": [target], "labels": common | labels})
     return groups
 

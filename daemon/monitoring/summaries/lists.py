@@ -30,7 +30,7 @@ from raft.view import whole
 Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it is on the page
 
 
-class Lists:
+class ListBuilder:
     """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
 
     def __init__(self, store: Store, tallies: Tallies, leader_id: str) -> None:

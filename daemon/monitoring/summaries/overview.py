@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.monitoring.summaries.lists import Lists
+from daemon.monitoring.summaries.lists import ListBuilder
 from daemon.monitoring.summaries.problems import node_problem, service_problem, volume_problem
 from daemon.monitoring.summaries.yielding import Yielder
 from daemon.state.services import is_job
@@ -13,7 +13,7 @@ PROBLEMS_MAX = 50
 NODE_PROBLEMS_MAX = 20  # where there are others too: a lost rack must not hide the services that it took down
 
 
-async def overview_of(lists: Lists) -> Overview:
+async def overview_of(lists: ListBuilder) -> Overview:
     """Returns the overview without its recent changes, which come from the events."""
     store, overview = lists.store, Overview()
     counts = overview.counts

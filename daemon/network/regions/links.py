@@ -31,7 +31,7 @@ from proto.process import beat, clock
 from proto.process.grpc_trio import call
 from proto.process.sockets import Sockets
 from proto.regions_pb2 import Region, RegionTickets
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
 from spec.rehearsal import HELD_BACK
 
@@ -162,7 +162,7 @@ class Links:
 
     async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
         ca_pem, own_pem = await self._certified(region, own, address)
-        place = place_text(address.host, address.api_port)
+        place = host_port_text(address.host, address.api_port)
         channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
         self._open.append(link)
@@ -243,7 +243,7 @@ def _cas(region: Region) -> list[bytes]:
 
 
 def _endpoint(address: VoterAddress) -> str:
-    return place_text(address.host, address.join_port)
+    return host_port_text(address.host, address.join_port)
 
 
 def _join_port_problem(refused: Refused) -> str:

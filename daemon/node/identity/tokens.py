@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 SECRET_BYTES = 20
 VALID_MS_DEFAULT = 24 * 3_600_000
 FIRST_VOTERS_VALID_MS = 3_600_000  # for the token from `fairway init`; short, since voters hold the cluster's keys
-USERS_KEPT_MAX = 1_000
+USED_BY_HOSTS_MAX = 1_000
 TEXT_CHARACTERS_MAX = 256
 
 _ROLE_WORDS: dict[str, objects.NodeRole.ValueType] = {

@@ -15,7 +15,7 @@ from daemon.node.rpc.errors import removed_refusal
 from proto import host_pb2
 from proto.formats.authorities import issuer_among, verified
 from proto.process.sockets import Sockets
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # longer than the timeouts of the relay and the leader
@@ -40,7 +40,7 @@ async def ask(
     rejects the greeting. An empty `request.address` is set to the connection's local address. Raises Refused if the
     port is unreachable, belongs to another cluster, or refuses the request.
     """
-    place = place_text(host, port)
+    place = host_port_text(host, port)
     try:
         with trio.fail_after(CONNECT_MS_MAX / 1000):
             stream = await sockets.connect(host, port)

@@ -11,7 +11,7 @@ import trio
 
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call
-from proto.rules.addresses import API_NAME, place_text
+from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.callers import METHODS
 from proto.rules.paths import AddressOf, as_given
 
@@ -88,7 +88,7 @@ class Peers:
 
     def _way(self, node_id: str, address: str, port: int) -> tuple[str, list[tuple[str, int | str]]]:
         reached = self.address_of(node_id, address)
-        return place_text(reached, port), channel_options(node_id, far=reached != address)
+        return host_port_text(reached, port), channel_options(node_id, far=reached != address)
 
     def reconnect_s_max(self, node_id: str, address: str) -> float:
         """Returns how long a channel can take to reach a host that is back: the back-off plus one attempt."""

@@ -20,7 +20,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.access import Gate
 from daemon.node.rpc.peers import MESSAGE_BYTES_MAX
 from proto.process.grpc_trio import call
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 STREAMS_MAX = 4_096  # calls under way at once
 STOP_GRACE_S = 0.5
@@ -75,7 +75,7 @@ async def port_server(
 ) -> AsyncIterator[None]:
     """Serves on a TCP port by mutual TLS. Raises Refused where the port is taken."""
     server = await _server(gate, handlers, names)
-    where = place_text(address, port)
+    where = host_port_text(address, port)
     try:
         if server.add_secure_port(where, credentials) == 0:
             raise RuntimeError("the port is taken, or the address is not this host's")

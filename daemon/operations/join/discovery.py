@@ -11,7 +11,7 @@ from daemon.node.config.checks import address_error
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.discovery import Discovery
-from proto.rules.addresses import place_text, split_place
+from proto.rules.addresses import host_port_text, split_place
 from proto.rules.join_addresses import LAN, PROGRAM_PREFIX, command_of
 
 ENDPOINTS_MAX = 64  # of one entry in one round; a longer list gives another sample each time
@@ -75,7 +75,7 @@ class Finder:
                     found.update(await self._resolved(*split_place(text, self._config.join.port)))
         if limit.cancelled_caught:
             self._note(f"{_shown(entry)} gave no answer within {LOOK_UP_S_MAX:g} s")
-        return _sample([place_text(*place) for place in sorted(found)])
+        return _sample([host_port_text(*place) for place in sorted(found)])
 
     async def _resolved(self, host: str, port: int) -> list[tuple[str, int]]:
         if address_error(host) is None:

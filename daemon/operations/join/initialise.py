@@ -31,7 +31,7 @@ from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.store import Store
@@ -99,7 +99,7 @@ def initialise(
     transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
     reply = first_operator(authority, cluster_id, now_unix_ms)
     reply.node_id = node.meta.id
-    reply.address = place_text(node.public_address or address, config.api.port)
+    reply.address = host_port_text(node.public_address or address, config.api.port)
     if first_tokens:
         reply.voter_token, reply.worker_token = voter_text, worker_text
     return NewCluster(identity, transaction, reply)

@@ -119,7 +119,7 @@ def plan_join(
     used.used_count += 1
     if node_id not in used.used_by:
         used.used_by.append(node_id)
-        del used.used_by[: -tokens.USERS_KEPT_MAX]
+        del used.used_by[: -tokens.USED_BY_HOSTS_MAX]
     reply = _reply(store, cluster, node, certificate_pem, cluster_key)
     reply.roster.CopyFrom(stored_roster(store, node, stretched))
     for known in (reply.nodes, reply.roster.nodes) if replaced is not None else ():

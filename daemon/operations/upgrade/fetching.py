@@ -62,7 +62,7 @@ class PackageFetcher:
                 await trio.sleep(RETRY_S)
 
     async def _fetch(self, package: FairwayPackage) -> None:
-        await self._agent.hold(package.files_digest, package.name, logger.info)
+        await self._agent.ensure_fetched(package.files_digest, package.name, logger.info)
         digest = (await self._images.blobs(package.files_digest))[-1]
         with tempfile.TemporaryFile(dir=self._file.parent) as layer:
             async with contextlib.aclosing(self._images.read_blob(digest)) as chunks:

@@ -66,7 +66,7 @@ from daemon.node.rpc.trust import Trust
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
-from daemon.server.api.task_secrets import read_contents
+from daemon.server.api.host.task_secrets import read_contents
 from daemon.server.assembly.leader_link import LeaderLink
 from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.leader.orchestration.placement.volumes import why_busy
+from daemon.leader.orchestration.placement.volume_failover import why_busy
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims
 from daemon.state.draft import Draft

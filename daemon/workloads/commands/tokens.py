@@ -21,8 +21,10 @@ def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, n
     valid_ms = request.valid_ms or (tokens.FIRST_VOTERS_VALID_MS if brief else tokens.VALID_MS_DEFAULT)
     if not 0 < valid_ms <= VALID_MS_MAX:
         raise Refused("a token is valid for at least a millisecond and at most 365 days")
-    if request.uses_max > tokens.USERS_KEPT_MAX:
-        raise Refused(f"a token lets at most {tokens.USERS_KEPT_MAX} hosts in by number; leave the number out for any")
+    if request.uses_max > tokens.USED_BY_HOSTS_MAX:
+        raise Refused(
+            f"a token lets at most {tokens.USED_BY_HOSTS_MAX} hosts in by number; leave the number out for any"
+        )
     if problem := labels_error(request.labels):
         raise Refused(problem)
     if request.remove_after_ms and request.role != objects.NODE_ROLE_WORKER:

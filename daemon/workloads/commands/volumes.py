@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from daemon.leader.orchestration.placement.volume_failover import VolumePlacement, why_busy
 from daemon.leader.orchestration.placement.volume_search import explain_search, stop_users, take_found
-from daemon.leader.orchestration.placement.volumes import VolumePlacement, why_busy
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims, unused_data
 from daemon.state.backups import explain_backups

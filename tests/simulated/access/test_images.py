@@ -13,7 +13,7 @@ import pytest
 from cli.building import builders
 from cli.building import images as building
 from cli.shipping.packing import pack
-from daemon.operations.backup.cluster.project_files import wanted_files
+from daemon.operations.backup.cluster.project_files import referenced_project_files
 from daemon.workloads.images import plan as image_plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -146,7 +146,7 @@ def test_project_files_are_only_for_who_shipped_them(cluster: Cluster) -> None:
     assert "reserved for project files" in refusal(blue, "image", "tag", "web:1", image_name(digest))
     deployed(shop, more=FILES)
     assert len(cluster.store.table(objects.Image).by("manifest", digest)) == 2
-    assert wanted_files(cluster.store) == {digest: image_name(digest)}  # for a backup
+    assert referenced_project_files(cluster.store) == {digest: image_name(digest)}  # for a backup
 
 
 def test_a_limited_caller_does_not_reach_the_package_of_an_upgrade(cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
-from daemon.leader.orchestration.placement.volumes import VolumePlacement
+from daemon.leader.orchestration.placement.volume_failover import VolumePlacement
 from daemon.state import backups, claims, unused_data
 from daemon.state.draft import Draft
 from daemon.state.tasks import age_key
@@ -111,7 +111,7 @@ def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
     if volume.grow_problem:
         yield VolumeProblem(kind="not-grown", level=WARNING, message=volume.grow_problem, failure=True)
-    if failing := [each for each in claims.live_copies(volume) if each.problem]:
+    if failing := [each for each in claims.retained_copies(volume) if each.problem]:
         message = f"a copy fails: {failing[0].problem}"
         yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
     if claims.is_lost(volume):

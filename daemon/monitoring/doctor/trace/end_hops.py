@@ -10,7 +10,7 @@ from daemon.monitoring.doctor.trace.isolation import Verdict
 from daemon.monitoring.doctor.trace.walk import REPAIRED, HopRecorder, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 
 _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
@@ -193,7 +193,7 @@ def connection(
 ) -> None:
     """Records the results of real connection attempts, which catch what the other hops do not check."""
     for result in here.connects:
-        place = place_text(result.address, result.port)
+        place = host_port_text(result.address, result.port)
         if result.connected:
             accepts = f"accepts in {milliseconds(result.seconds)}"
             walk.ok("connection", where, f"{place} {'does not refuse' if target.protocol == 'udp' else accepts}")

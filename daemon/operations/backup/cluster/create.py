@@ -13,7 +13,7 @@ from daemon.node.host.description import fairway_version
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.key_wrapping import cluster_key_for
-from daemon.operations.backup.cluster.project_files import FileArchives, pieces_of, wanted_files
+from daemon.operations.backup.cluster.project_files import FileArchives, pieces_of, referenced_project_files
 from proto.backup_pb2 import BackupHeader, BackupSeal
 from proto.formats.passphrase import KEY_BYTES, sealed
 from raft.backup import backup_of
@@ -41,7 +41,7 @@ async def backup_pieces(
         seal=sealed(seal, key, cluster_key_for(member.store, identity), cluster.meta.id, authenticates=True),
     )
     # The first piece lists the store, which is this thread's; the others only read objects that nobody alters.
-    wanted, paths = wanted_files(member.store), dict[str, Path]()
+    wanted, paths = referenced_project_files(member.store), dict[str, Path]()
     files = functools.partial(pieces_of, paths) if wanted else None
     pieces = backup_of(member.store, header, member.status().term, files, key)
     yield next(pieces)

@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 PIECE_BYTES = 256 << 10
 
 
-def wanted_files(store: Store) -> dict[str, str]:
+def referenced_project_files(store: Store) -> dict[str, str]:
     """Returns digest -> name for all project files that services, their earlier revisions and tasks mount."""
     used = {digest for _, digest in images_in_use(store)}
     images = (image for image in store.table(objects.Image) if is_project_files(image.meta.name))
@@ -50,7 +50,7 @@ class FileArchives:
             for count, (digest, name) in enumerate(sorted(wanted.items())):
                 path = Path(folder, str(count))
                 try:
-                    await self._agent.hold(digest, name, lambda _: None)
+                    await self._agent.ensure_fetched(digest, name, lambda _: None)
                     await self._write(digest, path)
                 except (TaskFailure, RuntimeFailure) as error:
                     logger.warning("the backup is without the files %s: %s", name, error)

@@ -41,7 +41,7 @@ from proto.formats.authorities import bundle_of
 from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.process.sockets import Sockets
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
@@ -143,7 +143,7 @@ def restored(
         set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
         _apply(store, TransactionBuilder().update(target), now_unix_ms)
     reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
-    reply.node_id, reply.address = node.meta.id, place_text(node.public_address or address, config.api.port)
+    reply.node_id, reply.address = node.meta.id, host_port_text(node.public_address or address, config.api.port)
     reply.plan.CopyFrom(plan)
     return Restored(config, identity, store, snapshot, reply, now_unix_ms)
 

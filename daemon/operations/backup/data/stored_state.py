@@ -79,7 +79,7 @@ class StateWriter:
             try:
                 if digest not in stored:
                     tell = enter_phase(progress, f"copying the image {name}")
-                    await self.agent.hold(digest, name, lambda _: None)
+                    await self.agent.ensure_fetched(digest, name, lambda _: None)
                     own = BackupSnapshot(kind=IMAGE, images=[digest])
                     own.cluster_id, own.cluster_name = labels.cluster_id, labels.cluster_name
                     await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)

@@ -14,7 +14,7 @@ from daemon.access.views import summary_view
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.filter import EventFilter
 from daemon.monitoring.summaries.histories import audit_page, event_page, newest_events
-from daemon.monitoring.summaries.lists import Lists
+from daemon.monitoring.summaries.lists import ListBuilder
 from daemon.monitoring.summaries.overview import overview_of
 from daemon.monitoring.summaries.queries import check_query
 from daemon.monitoring.summaries.tallies import Tallies
@@ -83,11 +83,11 @@ class ControlSummaries:
             reply.overview.CopyFrom(overview)
         return reply
 
-    def _lists(self, call: Call) -> Lists:
+    def _lists(self, call: Call) -> ListBuilder:
         store = summary_view(call.store, call.access_now())
-        return Lists(store, self._tallies, call.member.status().leader_id or "")
+        return ListBuilder(store, self._tallies, call.member.status().leader_id or "")
 
-    async def _page(self, call: Call, lists: Lists, query: Query) -> SummaryPage:
+    async def _page(self, call: Call, lists: ListBuilder, query: Query) -> SummaryPage:
         if query.kind == Query.KIND_EVENT:
             await self._events.catch_up()
             return await event_page(self._events, lists.store, call.access_now(), query)
@@ -98,7 +98,7 @@ class ControlSummaries:
             return await audit_page(self._audit, access, query)
         return await lists.page(query)
 
-    async def _overview(self, call: Call, lists: Lists) -> summaries.Overview:
+    async def _overview(self, call: Call, lists: ListBuilder) -> summaries.Overview:
         overview, access = await overview_of(lists), call.access_now()
         await self._events.catch_up()
         wanted = EventFilter(since_unix_ms=clock.unix_ms() - CHANGES_AGE_MS, notable=True)

@@ -7,7 +7,7 @@ import pytest
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import content_of, prepare_file, same_content
 from daemon.node.identity.sealing import new_key
-from daemon.server.api.task_secrets import read_contents
+from daemon.server.api.host.task_secrets import read_contents
 from daemon.state.draft import Draft
 from daemon.workloads.commands.secrets import check_file, list_files, plan_create_file, plan_remove_file
 from daemon.workloads.commands.services import plan_remove_app

@@ -17,7 +17,7 @@ from daemon.node.identity.tls import NodeTls
 from daemon.node.rpc.access import Gate
 from daemon.node.rpc.peers import MESSAGE_BYTES_MAX, Peers, foreign_options
 from net.probes.socket import OnNote
-from proto.rules.addresses import place_text
+from proto.rules.addresses import host_port_text
 from tests.simulated.world.simulation import Process, current_process
 from tests.simulated.world.wires.channel import AsyncChannel, BlockingChannel
 from tests.simulated.world.wires.command_line import BackgroundCommand, Command
@@ -116,7 +116,7 @@ class DaemonWires:
         if port in self._owner.host.wires.listeners or not (
             address in ANY_ADDRESS or self.sockets.is_own_address(address)
         ):
-            raise Refused(f"cannot listen on {place_text(address, port)}", Kind.NOT_POSSIBLE)
+            raise Refused(f"cannot listen on {host_port_text(address, port)}", Kind.NOT_POSSIBLE)
         async with Server(self._owner, self._nursery, gate, handlers, lambda: _credentials(tls)).serving(port):
             yield
 

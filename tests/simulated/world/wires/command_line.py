@@ -20,7 +20,7 @@ from cli import connection
 from cli.credentials import exchange
 from cli.transport import addresses
 from cli.transport.addresses import probed
-from proto.rules.addresses import API_NAME, place_text
+from proto.rules.addresses import API_NAME, host_port_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials
 from tests.simulated.world.wires.join_port import BlockingSocket
@@ -114,7 +114,7 @@ class Command:
         self._dial(place).close()
 
     def _dial_join_port(self, host: str, port: int) -> BlockingSocket:
-        return BlockingSocket(self._dial(place_text(host, port)), self._wait_at_most, self._wake)
+        return BlockingSocket(self._dial(host_port_text(host, port)), self._wait_at_most, self._wake)
 
     def _dial(self, place: str) -> End:
         answers: list[End | OSError] = []
@@ -138,7 +138,7 @@ class Command:
             channel = BlockingChannel(self._owner, f"unix:{place}", None, options)
         else:
             credentials = Credentials(target.pem["ca"], target.pem["certificate"])
-            channel = BlockingChannel(self._owner, place_text(*connection.host_port(place)), credentials, options)
+            channel = BlockingChannel(self._owner, host_port_text(*connection.host_port(place)), credentials, options)
         channel.wait, channel.on_change = self._wait, self._wake
         self._channels.append(channel)
         return channel

@@ -1,15 +1,29 @@
-"""Decrypts the secrets and configs of a host's own tasks for it. Runs only on hosts with the cluster key."""
+"""Serves the secrets and configs that hosts fetch from a voter for their tasks."""
 
 from __future__ import annotations
 
+from daemon.leader.context import VoterContext, require_voter
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import content_of
+from daemon.node.rpc.caller import Caller, require_node
 from daemon.state.files import format_file_mount
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended
+from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadTaskFilesReply
 from raft.store import Store
+
+
+class SecretsApi:
+    def __init__(self, voter: VoterContext | None) -> None:
+        self._voter = voter
+
+    async def read_task_files(self, request: host.ReadTaskFilesRequest, caller: Caller) -> host.ReadTaskFilesReply:
+        node_id = require_node(caller)
+        voter = require_voter(self._voter)
+        identity = voter.identity
+        return read_contents(voter.store, identity.cluster_id, identity.cluster_key, node_id, request.task_id)
 
 
 def read_contents(

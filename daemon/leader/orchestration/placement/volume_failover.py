@@ -257,11 +257,11 @@ class VolumePlacement:
             return
         if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
             return
-        lasting = [each for each in claims.live_copies(volume) if self._lasts(volume, each)]
+        lasting = [each for each in claims.retained_copies(volume) if self._lasts(volume, each)]
         whole = sorted((each for each in lasting if each.taken_unix_ms), key=self._keep_rank)
-        spare = len(claims.live_copies(volume)) < wanted + FAILING_COPIES_MAX
+        spare = len(claims.retained_copies(volume)) < wanted + FAILING_COPIES_MAX
         if len(whole) >= wanted:
-            if len(claims.live_copies(volume)) > wanted:
+            if len(claims.retained_copies(volume)) > wanted:
                 for each in draft.edit(volume).copies:
                     each.discard = each not in whole[:wanted]
         elif len(lasting) < wanted and spare and (node := self._host_for_copy(volume)) is not None:
@@ -294,7 +294,7 @@ class VolumePlacement:
             return None
         group = Group(draft, volume, self._nodes)
         fits = [self._scheduler.fits_but_for_room(each) for each in self._candidates(group)]
-        beside = {copy.node_id for each in group.volumes for copy in claims.live_copies(each)}
+        beside = {copy.node_id for each in group.volumes for copy in claims.retained_copies(each)}
         zones = {self._nodes[each].meta.labels.get(ZONE_LABEL) for each in taken}
 
         def rank(node: Node) -> tuple[int, bool, bool, int, str]:
