@@ -16,6 +16,7 @@ import trio
 from proto import containerd_pb2 as api
 from proto import objects_pb2 as objects
 from proto.process.fair_slots import FairSlots
+from proto.process.signals import Signal
 from runtime import signals
 from runtime.cdi.folders import CdiFolders
 from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups, Read
@@ -210,12 +211,11 @@ class _Live:
     left_out_lines = 0
 
     def __init__(self) -> None:
-        self.changed = trio.Event()
+        self.changed = Signal()
         self.taps: dict[Output, trio.MemorySendChannel[tuple[str, bytes]]] = {}
 
     def wake(self) -> None:
         self.changed.set()
-        self.changed = trio.Event()
 
 
 class SimulatedLogs(TaskLogs):
