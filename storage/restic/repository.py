@@ -296,13 +296,13 @@ class Repository:
         return packs[PACKS_REPAIRED_MAX:]
 
     async def _is_corrupt(self, pack_id: str) -> bool:
-        """A pack is named by its hash."""
+        """A pack is named by its hash. restic's cache may have an intact copy of a damaged one."""
         digest = hashlib.sha256()
 
         async def add(data: bytes) -> None:
             digest.update(data)
 
-        if (await self._transfer(["cat", "pack", "--no-lock", pack_id], add, digest.digest)).code:
+        if (await self._transfer(["cat", "pack", "--no-lock", "--no-cache", pack_id], add, digest.digest)).code:
             await self.identify()
             return True
         return digest.hexdigest() != pack_id

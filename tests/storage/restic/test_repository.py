@@ -145,14 +145,13 @@ def test_a_check_does_not_wait_for_each_folder_of_a_lost_pack(
     for number in range(500):
         (data / f"folder-{number}" / str(number)).mkdir(parents=True)
     back_up(real, data)
-    packs = [*tmp_path.glob("repo/data/*/*")]
+    folders = max(tmp_path.glob("repo/data/*/*"), key=lambda pack: pack.stat().st_size)  # restic has it in its cache
     (data / "later").touch()
     back_up(real, data)
-    for each in packs:
-        if cause == "does not exist":
-            each.unlink()
-        else:
-            os.truncate(each, 10)
+    if cause == "does not exist":
+        folders.unlink()
+    else:
+        os.truncate(folders, 10)
     with pytest.raises(ResticFailure, match=rf"pack \w+: {cause}"):
         trio.run(real.check)
 
