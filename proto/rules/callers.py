@@ -159,7 +159,6 @@ for _level, _feature, _names in (
     (ACCESS_LEVEL, "identity providers", "SetProvider"),
     (ACCESS_LEVEL, "tenants", "CreateTenant UpdateTenant"),
     (ACCESS_LEVEL, "CAs for routes", "RotateRouteCa"),
-    (ACCESS_LEVEL, "rotations", "StartRotation"),
     (MONITORING_LEVEL, "alerts", "ListAlerts CreateSilence RemoveSilence TestWebhooks"),
     (SITES_LEVEL, "regions", "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
     (RECOVERY_LEVEL, "rehearsals", "EndRehearsal"),

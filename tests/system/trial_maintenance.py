@@ -23,7 +23,7 @@ pytestmark = pytest.mark.lab
 # Some steps take milliseconds. This build stands still at the worst moment: it has acted, and not recorded that.
 STANDING_STILL = """
 import os, pathlib, signal
-_ask = Maintainer._ask
+_ask = MaintenanceController._ask
 async def _ask_and_stop(self, run, host):
     try:
         return await _ask(self, run, host)
@@ -31,7 +31,7 @@ async def _ask_and_stop(self, run, host):
         if pathlib.Path(f"/run/fairway/stop-at-{step_of(host)}").exists():
             pathlib.Path("/run/fairway/stopped").touch()
             os.kill(os.getpid(), signal.SIGSTOP)
-Maintainer._ask = _ask_and_stop
+MaintenanceController._ask = _ask_and_stop
 """
 CUTS = [
     *((step, "another") for step in MaintenanceStep.values()[1:]),

@@ -16,6 +16,7 @@ from daemon.node.identity.keys import PublicKey, public_key_sha256, requested_ke
 from daemon.node.identity.sealing import keys_in, new_key, seal
 from daemon.operations.rotation.resealing import plan_resealing
 from daemon.state.draft import Draft
+from daemon.state.level import require_level
 from daemon.state.lookup import find_node
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
@@ -40,6 +41,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     empty if the caller may have none. Raises Refused."""
     store = draft.store
     _check(request)
+    require_level(draft.store, ACCESS_LEVEL, "rotations")
     operator_key = _operator_key(request) if operator and request.ca else None
     key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
     cluster, cluster_key = deepcopy(cluster_of(store)), cluster_key_for(store, identity)

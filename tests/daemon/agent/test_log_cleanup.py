@@ -45,7 +45,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 def test_logs_of_forgotten_tasks_go_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_cleanup, "REST_S", 0.0)
+    monkeypatch.setattr(log_cleanup, "PAUSE_S", 0.0)
     kept, forgotten, busy = new_id(), new_id(), new_id()
     folders = {name: tmp_path / "logs" / name for name in (kept, forgotten, busy, "not-a-task")}
     for folder in folders.values():

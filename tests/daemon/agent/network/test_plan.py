@@ -58,7 +58,7 @@ def cluster_of(hosts: int) -> HostView:
 
 @pytest.mark.parametrize("seed", range(scaled(5, 100)))
 def test_changes_lead_to_the_same_as_a_fresh_start(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_view, "TOLD_KEYS_MAX", 12)  # so that a look sometimes comes too late
+    monkeypatch.setattr(host_view, "CHANGED_KEYS_MAX", 12)  # so that a look sometimes comes too late
     draw, hosts = random.Random(seed), 12
     view = cluster_of(hosts)
     planners = Planners(view)

@@ -101,7 +101,7 @@ def test_a_floating_address_that_cannot_be_placed_holds_up_no_other(
     assert len(model.serving()) == 2
 
 
-@pytest.mark.parametrize("function", ["waits_for_data", "stop_and_follow"])
+@pytest.mark.parametrize("function", ["waits_for_data", "stop_and_replace"])
 def test_a_drain_stops_the_other_tasks_with_volumes(
     model: ClusterModel, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:

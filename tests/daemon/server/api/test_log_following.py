@@ -60,7 +60,7 @@ def served(logs: Logs, known: HostView) -> TasksApi:
 def test_a_log_is_waited_for_until_its_task_runs(
     state: objects.TaskState.ValueType | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tasks, "TASK_NEWS_S_MAX", 60.0)
+    monkeypatch.setattr(tasks, "TASK_WAIT_S_MAX", 60.0)
 
     async def body() -> None:
         logs = Logs()
@@ -85,7 +85,7 @@ def test_a_log_is_waited_for_until_its_task_runs(
 def test_a_log_that_does_not_come_is_refused_in_words(
     follow: bool, state: objects.TaskState.ValueType | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tasks, "TASK_NEWS_S_MAX", 0.0)
+    monkeypatch.setattr(tasks, "TASK_WAIT_S_MAX", 0.0)
 
     async def body() -> None:
         request = host.ReadLogRequest(task_id="a", follow=follow, tail_lines=-1)
