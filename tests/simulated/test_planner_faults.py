@@ -45,7 +45,10 @@ CASES = {
     "endpoints": Case("distribution", "daemon.leader.distribution.host_state.endpoint_of"),
     "channels": Case("distribution", "daemon.leader.distribution.channels._service"),
     "volume placement": Case(
-        "orchestrator", f"{ORCHESTRATION}.placement.volumes.VolumePlacement._waits", volume=COPIED, subject="odd/data"
+        "orchestrator",
+        f"{ORCHESTRATION}.placement.volume_failover.VolumePlacement._waits",
+        volume=COPIED,
+        subject="odd/data",
     ),
     "volume problems": Case(
         "volume problems", f"{ORCHESTRATION}.placement.volume_problems.problems_of", volume=COPIED, subject="odd/data"
