@@ -208,7 +208,7 @@ class CertificateController:
 
         try:
             asked = _require_issuer(issuer, certificate.issuer)
-            renew, again = await self._with_acme(lambda acme: acme.advice(asked, certificate.chain_pem))
+            renew, again = await self._with_acme(lambda acme: acme.renewal_info(asked, certificate.chain_pem))
         except Exception as error:
             problem, wait_ms = _problem_of(error)
         now, half = clock.unix_ms(), plan.lifetime_unix_ms(certificate, 0.5)
