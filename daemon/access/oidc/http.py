@@ -48,8 +48,10 @@ class Web:
                 response = await http_client.send(outgoing)
         except trio.TooSlowError:
             raise OSError(f"no answer within {REQUEST_S_MAX:.0f} s") from None
-        except (http_client.BadUrl, http_client.NoResponse) as error:
-            raise OSError(error.reason if isinstance(error, http_client.NoResponse) else str(error)) from error
+        except http_client.BadUrl as error:
+            raise OSError(str(error)) from error
+        except http_client.NoResponse as error:
+            raise OSError(error.reason) from error
         if not response.complete:
             raise OSError(f"the answer broke off, or is larger than {BODY_BYTES_MAX >> 10} KiB")
         return response.status, response.body

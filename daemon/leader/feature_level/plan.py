@@ -50,13 +50,13 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
 
 def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:
     """Raises the cluster to the next level if that is higher, and returns that level."""
-    store = draft.store
-    wanted = next_level(store, voters, known)
+    store, voter_ids = draft.store, set(voters)
+    wanted = next_level(store, voter_ids, known)
     if wanted > level_of(store):
         for cluster in store.table(objects.Cluster):
             raised = draft.edit(cluster)
             raised.feature_level = wanted
         for node in store.table(objects.Node):
-            if node.meta.id in set(voters):  # a concurrent change of a voter forces a new plan
+            if node.meta.id in voter_ids:  # a concurrent change of a voter forces a new plan
                 draft.check(node)
     return wanted
