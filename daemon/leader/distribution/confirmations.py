@@ -1,6 +1,6 @@
 """Tracks which hosts have yet to confirm which changes, and so up to which revision a topic is settled. Pure.
 
-A topic (`matter`) is COMMON, or a service id for the withdrawal of its endpoints. Only hosts that are up are waited
+A topic is COMMON, or a service id for the withdrawal of its endpoints. Only hosts that are up are waited
 for, with or without a session: a host's balancers keep working while its daemon is away.
 """
 
@@ -30,14 +30,20 @@ class Confirmations:
 
     def __init__(self, revision: int) -> None:
         self.revision = revision  # the newest
+        self._before = max(revision - 1, 0)  # before the newest batch, which may span several revisions
         self.advanced: set[str] = set()
         self._confirmed: dict[str, int] = {}  # by node id
         self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
         self._open: dict[str, Counter[int]] = {}  # topic -> number of waits, by their `settled`
 
-    def settled(self, matter: str) -> int:
+    def advance(self, revision: int) -> None:
+        """Begins a batch of changes that ends at `revision`."""
+        if revision != self.revision:
+            self._before, self.revision = self.revision, revision
+
+    def settled(self, topic: str) -> int:
         """Returns the revision up to which every host that is up has applied all changes of the topic."""
-        return min(min(self._open.get(each) or (self.revision,)) for each in (matter, ANY))
+        return min(min(self._open.get(each) or (self.revision,)) for each in (topic, ANY))
 
     def is_clean(self) -> bool:
         return not self._open
@@ -49,13 +55,13 @@ class Confirmations:
         return min((wait.settled for wait in self._waits[node_id]), default=self.revision)
 
     def expect(self, topics: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
-        """Starts waiting for these hosts to confirm the newest revision."""
+        """Starts waiting for these hosts to confirm the newest batch."""
         hosts = {each for each in node_ids if each in self._waits and self._confirmed.get(each, 0) < self.revision}
         if not hosts:
             return
-        wait = _Wait(self.revision - 1 if settled is None else settled, self.revision, topics, hosts)
-        for matter in topics:
-            self._open.setdefault(matter, Counter())[wait.settled] += 1
+        wait = _Wait(self._before if settled is None else settled, self.revision, topics, hosts)
+        for topic in topics:
+            self._open.setdefault(topic, Counter())[wait.settled] += 1
         for node_id in list(hosts):
             self._waits[node_id].append(wait)
             if len(self._waits[node_id]) > WAITS_OF_HOST_MAX:
@@ -94,12 +100,12 @@ class Confirmations:
                 self._close(wait)
 
     def _close(self, wait: _Wait) -> None:
-        for matter in wait.topics:
-            counts = self._open[matter]
+        for topic in wait.topics:
+            counts = self._open[topic]
             counts[wait.settled] -= 1
             if not counts[wait.settled]:
                 del counts[wait.settled]
                 if wait.settled < min(counts, default=self.revision):
-                    self.advanced.add(matter)
+                    self.advanced.add(topic)
             if not counts:
-                del self._open[matter]
+                del self._open[topic]

@@ -251,8 +251,8 @@ class Outboxes:
     def _wake_waiting(self) -> None:
         """Wakes the hosts that wait for a topic that has progressed. The others learn at their next heartbeat."""
         advanced = self._plan.confirmations.advanced
-        for matter in list(self._waiting) if ANY in advanced else sorted(advanced):
-            for node_id in self._waiting.pop(matter, ()):
+        for topic in list(self._waiting) if ANY in advanced else sorted(advanced):
+            for node_id in self._waiting.pop(topic, ()):
                 if (outbox := self._outboxes.get(node_id)) is not None:
                     outbox.notify()
         advanced.clear()

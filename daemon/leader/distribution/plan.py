@@ -108,7 +108,7 @@ class Distribution:
     def advance(self, batch: ChangeBatch) -> list[Delivery]:
         """Applies a batch and returns the deliveries, which must be queued in order."""
         deltas = self._states.advance(batch)
-        self.confirmations.revision = self.revision
+        self.confirmations.advance(self.revision)
         self._deliveries = []
         touched = self._follow_all() if batch.resync else self._follow(batch)
         self._follow_nodes(batch)

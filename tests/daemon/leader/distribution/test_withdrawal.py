@@ -101,7 +101,8 @@ def test_what_a_host_never_confirms_stays_bounded_and_is_still_waited_for(monkey
     monkeypatch.setattr(confirmations, "WAITS_OF_HOST_MAX", 3)
     tracked = confirmations.Confirmations(0)
     tracked.set_up("host")
-    for tracked.revision in range(1, 100):
+    for revision in range(1, 100):
+        tracked.advance(revision)
         tracked.expect([f"service-{tracked.revision}"], ["host"])
         assert len(tracked._open) <= 3
     assert tracked.settled("service-1") == 0
@@ -124,6 +125,19 @@ def test_common_changes_are_settled_when_the_last_host_has_applied_them() -> Non
         fleet["host-4"].catch_up()
         await fleet.rest()
         assert fleet.sessions.cluster_network_revision() == revision
+
+    in_fleet(two_apps(), body)
+
+
+def test_a_change_is_not_settled_by_later_ones_of_the_same_batch() -> None:
+    async def body(fleet: Fleet) -> None:
+        fleet["host-4"].slow = True
+        before = fleet.model.store.revision
+        for name in ("first", "second"):
+            fleet.model.apply(TransactionBuilder().put(objects.Policy(meta=objects.Meta(id=name, name=name))))
+        await fleet.rest()
+        assert fleet.sessions.cluster_network_revision() == before
+        assert fleet.sessions.network_revisions()["node-host-4"] == before
 
     in_fleet(two_apps(), body)
 
