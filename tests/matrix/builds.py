@@ -17,7 +17,7 @@ from lab.trees import SOURCE
 from proto.rules.levels import FEATURE_LEVEL
 
 BUILD_SECONDS_MAX = 900
-_START = "    sys.setswitchinterval("
+_START = "    interpreter.tune()"
 _READY = "            async for _ in signals:"
 _LEVEL = ("proto/rules/levels.py", f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {FEATURE_LEVEL + 1}\n")
 # Version, and changes as file, text before, text after.
