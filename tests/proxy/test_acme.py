@@ -156,6 +156,14 @@ def test_an_account_is_bound_once_and_only_with_the_right_key(lone, front):
     assert sum("externalAccountBinding" in each for each in front.seen) == 1
 
 
+def test_an_order_goes_on_when_a_concurrent_one_has_created_its_account(lone, front):
+    order(lone)
+    front.refuse = lambda _, payload: "termsOfServiceAgreed" in payload and (500, "serverInternal", {})
+    assert order(lone, eab_key=b"")
+    with pytest.raises(Refused, match="not now"):
+        order(lone, account=private_key_pem(new_private_key()), eab_key=b"")
+
+
 @pytest.mark.parametrize(
     "refusal", [None, (409, "alreadyReplaced", {}), (404, "malformed", {}), (403, "unauthorized", {})]
 )

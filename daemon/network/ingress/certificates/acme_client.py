@@ -137,28 +137,25 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
                 raise
         return network.account is not None
 
-    new = {"email": issuer.email or None, "terms_of_service_agreed": True}
-    if not eab_key:
-        try:
-            register(**new)
-        except messages.Error as error:
-            if error.code == "externalAccountRequired":
-                raise Refused(
-                    f"{issuer.directory} requires external account binding: create the issuer again with --eab-kid and "
-                    "--eab-hmac-key",
-                    Kind.NOT_POSSIBLE,
-                ) from error
-            raise
-    elif not is_known():  # many servers take a binding only once
+    binding = None
+    if eab_key:
+        if is_known():  # many servers take a binding only once
+            return
         assert network.key is not None
         binding = messages.ExternalAccountBinding.from_data(
             network.key.public_key(), issuer.eab_key_id, binding_key(eab_key.decode()), server.directory
         )
-        try:
-            register(**new, external_account_binding=binding)
-        except messages.Error:
-            if network.is_limited() or not is_known():  # another order may just have used it
-                raise
+    try:
+        register(email=issuer.email or None, terms_of_service_agreed=True, external_account_binding=binding)
+    except messages.Error as error:
+        if error.code == "externalAccountRequired" and not eab_key:
+            raise Refused(
+                f"{issuer.directory} requires external account binding: create the issuer again with --eab-kid and "
+                "--eab-hmac-key",
+                Kind.NOT_POSSIBLE,
+            ) from error
+        if network.is_limited() or not is_known():  # a concurrent order may just have created the account
+            raise
 
 
 def _certificate_id(chain_pem: str) -> str:
