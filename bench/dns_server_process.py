@@ -15,8 +15,8 @@ from bench.dns_names import APP, BACKENDS, DOMAIN, IPV6_PREFIX, NETWORK, SERVICE
 from net.addresses import GATEWAY_ADDRESS, tunnel_mac
 from net.desired_changes import DesiredIndex
 from net.dns.answers import Answers
+from net.dns.forwarder import Upstream
 from net.dns.server import NameServer
-from net.dns.upstream import Upstream
 from net.model import Counters, DesiredNetwork, Endpoint, Frontend, Host, NetworkConfig, NetworkInfo, Port
 
 

@@ -21,9 +21,9 @@ from net.conntrack.unanswered import UnansweredConnections
 from net.desired_changes import Change, DesiredIndex
 from net.differences import counted
 from net.dns.answers import Answers
+from net.dns.forwarder import Upstream
 from net.dns.resolv_conf import read_resolv_conf, search_domains, write_resolv_conf
 from net.dns.server import NameServer
-from net.dns.upstream import Upstream
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import NetworkError
 from net.firewall.faults import FirewallFaults

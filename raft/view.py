@@ -19,28 +19,28 @@ class StoreView(Store):
     """Follows its store. It has no state of its own, so every method that is not defined here fails."""
 
     def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
-        self.whole = whole(store)
+        self.unfiltered = unfiltered(store)
         self.named = named or self
         self._show = show
 
     @property
     def revision(self) -> int:  # type: ignore[override]
-        return self.whole.revision
+        return self.unfiltered.revision
 
     def table(self, message: type[M]) -> Table[M]:
-        return _TableView(self.whole.table(message), self._show)
+        return _TableView(self.unfiltered.table(message), self._show)
 
     async def changed(self, since_revision: int) -> int:
-        return await self.whole.changed(since_revision)
+        return await self.unfiltered.changed(since_revision)
 
 
-def whole(store: Store) -> Store:
-    """All objects, for checks across tenants. Whoever uses it must not name what `store` itself hides."""
-    return store.whole if isinstance(store, StoreView) else store
+def unfiltered(store: Store) -> Store:
+    """Returns all objects, for checks across tenants. Whoever uses it must not name what `store` itself hides."""
+    return store.unfiltered if isinstance(store, StoreView) else store
 
 
-def nameable(store: Store) -> Store:
-    """The objects that a request may name. A plan sees more: all that its change could affect."""
+def caller_view(store: Store) -> Store:
+    """Returns the objects that a request may name. A plan sees more: all that its change could affect."""
     return store.named if isinstance(store, StoreView) else store
 
 

@@ -23,13 +23,13 @@ class Access:
     rights: Rights
     verb: Verb
     tenant: str = DEFAULT_TENANT  # in which it creates objects
-    confined: bool = False  # to that tenant
-    hidden: frozenset[str] = frozenset()  # tenants that it does not reach, where it is not confined
+    tenant_scoped: bool = False  # it reaches only that tenant
+    hidden: frozenset[str] = frozenset()  # tenants that it does not reach, unless it is scoped to one
     isolated: bool = False  # whether `tenant` is isolated
 
     @property
-    def is_unlimited(self) -> bool:
-        return self.rights.is_admin and not self.confined and not self.hidden
+    def sees_everything(self) -> bool:
+        return self.rights.is_admin and not self.tenant_scoped and not self.hidden
 
     @property
     def sees_hosts(self) -> bool:
@@ -37,7 +37,7 @@ class Access:
         return self.rights.has(Verb.VIEW)
 
     def reaches(self, tenant: str) -> bool:
-        return tenant == self.tenant if self.confined else tenant not in self.hidden
+        return tenant == self.tenant if self.tenant_scoped else tenant not in self.hidden
 
     def tenant_of(self, stored: Any) -> str:
         """Returns an object's tenant. Images and registries without one are shared by all non-isolated tenants."""
@@ -75,7 +75,7 @@ def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "")
         raise Refused(f"there is no tenant {asked!r}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
     isolated = isolated_tenants(store)
     if asked or tenant in isolated or not rights.has(verb):
-        return Access(rights, verb, tenant, confined=True, isolated=tenant in isolated)
+        return Access(rights, verb, tenant, tenant_scoped=True, isolated=tenant in isolated)
     return Access(rights, verb, tenant, hidden=isolated)
 
 

@@ -69,7 +69,7 @@ class Call(VoterContext):
     @property
     def is_for_tenant(self) -> bool:
         """Returns whether what the call creates serves only its tenant, rather than the cluster."""
-        return self.access.confined or not self.access.rights.is_admin
+        return self.access.tenant_scoped or not self.access.rights.is_admin
 
     def in_tenant(self, tenant: str) -> Call:
         """Returns the call for the tenant that the request names, or unchanged if `tenant` is empty."""

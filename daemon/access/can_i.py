@@ -51,7 +51,9 @@ def _admit(store: Store, rights: Rights, rule: Rule, request: CheckAccessRequest
         tenants = {grant.tenant for grant in grants}
         only_apps = len(tenants) == 1 and all(grant.app for grant in grants)
         if refused.kind is Kind.DENIED and rule.scope is Scope.TENANT and request.object and only_apps:
-            _check_within_tenant(store, Access(rights, rule.verb, tenants.pop(), confined=True), request.object[:256])
+            _check_within_tenant(
+                store, Access(rights, rule.verb, tenants.pop(), tenant_scoped=True), request.object[:256]
+            )
         raise
 
 

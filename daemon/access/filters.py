@@ -26,5 +26,5 @@ def check_filter(access: Access, request: Any) -> None:
 
 def check_app(access: Access, app: str) -> None:
     """Raises Refused if the caller may not list the objects of this app."""
-    if access.confined and not app_name_problem(app) and not access.rights.has(access.verb, access.tenant, app):
+    if access.tenant_scoped and not app_name_problem(app) and not access.rights.has(access.verb, access.tenant, app):
         raise access.rights.refusal(access.verb, access.tenant, app)

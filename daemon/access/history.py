@@ -22,7 +22,7 @@ def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
     """Returns whether the call may see an event. Cluster events need a cluster-wide grant, and no tenant named."""
     owner = owner_of_event(event)
     if owner is not Owner.TENANT:
-        return not access.confined and access.rights.has(Verb.ADMIN if owner is Owner.ADMINS else Verb.VIEW)
+        return not access.tenant_scoped and access.rights.has(Verb.ADMIN if owner is Owner.ADMINS else Verb.VIEW)
     tenant = event.tenant or DEFAULT_TENANT
     return access.reaches(tenant) and _covers(store, access, tenant, event.app, event.unix_ms)
 
@@ -31,7 +31,7 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
     """Returns whether the call may see a record. A cluster admin who names no tenant sees all, even isolated ones."""
     tenant = record.meta.tenant
     if access.rights.is_admin:
-        return not access.confined or access.tenant in (tenant, record.details.get(ASKED_TENANT))
+        return not access.tenant_scoped or access.tenant in (tenant, record.details.get(ASKED_TENANT))
     return bool(tenant) and access.reaches(tenant) and _covers(store, access, tenant, record.app, record.unix_ms)
 
 

@@ -23,7 +23,7 @@ def importer_of(access: Access) -> Importer:
     else:
         apps = {grant.app for grant in rights.with_verb(access.verb) if grant.tenant == tenant}
         scopes = [ImageScope(tenant, app) for app in sorted(apps)]
-    return Importer(tenant, tuple(scopes), limited=not rights.is_admin)
+    return Importer(tenant, tuple(scopes), untrusted=not rights.is_admin)
 
 
 def is_hidden(access: Access, stored: Any) -> bool:

@@ -34,7 +34,7 @@ from daemon.workloads.deploy.implied_permissions import Specs, deployed_specs, i
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Grant
 from raft.store import Change, Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.volumes.backup_recipes import has_dump
 from spec.words import names_text
 
@@ -95,7 +95,7 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
     """Returns what changes for non-isolated tenants when an account gets these grants, which `store` still lacks."""
-    store, given = whole(store), deployed_to(grants)
+    store, given = unfiltered(store), deployed_to(grants)
     strictness, found = Strictness(store), []
     for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
         if name in strictness or given.isdisjoint(("", name)):

@@ -14,27 +14,27 @@ from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
 from raft.schema import Owner, owner_of
 from raft.store import Store
-from raft.view import StoreView, whole
+from raft.view import StoreView, unfiltered
 
 _FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant, unless it names one app
 
 
 def reading_view(store: Store, access: Access) -> Store:
     """Returns a view of the objects on which the caller has the call's verb, without fields that it may not read."""
-    return store if access.is_unlimited else StoreView(store, partial(_readable, store, access))
+    return store if access.sees_everything else StoreView(store, partial(_readable, store, access))
 
 
 def summary_view(store: Store, access: Access) -> Store:
     """Returns `reading_view` without the cost of redacting tenants' objects. Use it only for replies that copy none
     of the fields in redaction.py."""
-    store = whole(store)
-    return store if access.is_unlimited else StoreView(store, partial(_readable, store, access, redacted=False))
+    store = unfiltered(store)
+    return store if access.sees_everything else StoreView(store, partial(_readable, store, access, redacted=False))
 
 
 def planning_view(store: Store, access: Access) -> Store:
     """Returns a view of the call's tenants in full, since a change to one app may affect the others. Lookups find
     only what the caller may read, and writes.py refuses what it may not change."""
-    if access.is_unlimited:
+    if access.sees_everything:
         return store
     return StoreView(store, partial(_in_tenants, access), named=reading_view(store, access))
 

@@ -24,10 +24,12 @@ _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of 
 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
     """Raises Refused if the changes exceed the caller's rights or a tenant's limits. `store` must be unfiltered."""
-    if access.is_unlimited and not any(each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)):
+    if access.sees_everything and not any(
+        each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)
+    ):
         return
     changes = list(changes)
-    if not access.is_unlimited:
+    if not access.sees_everything:
         _check_rights(store, access, changes)
     check_tenant_limits(store, access, changes)
 

@@ -72,14 +72,14 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
 
 
 def volumes(parts: Parts) -> Iterator[Feature]:
-    host_volumes, presence, local = parts.host_volumes, parts.presence, parts.volumes
+    host_volumes, data_guard, local = parts.host_volumes, parts.data_guard, parts.volumes
     yield Feature(
         vital_loops=[host_volumes.run],
         side_loops={
             "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
-            "presence of volumes": presence.run,
+            "presence of volumes": data_guard.run,
         },
-        followers=[host_volumes.changed, presence.changed],
+        followers=[host_volumes.changed, data_guard.changed],
         host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, host_volumes.host)],
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.state import permissions
-from daemon.state.webhooks import INSIDE, confined_problem
+from daemon.state.webhooks import INSIDE, tenant_host_problem
 from proto.process.own_addresses import reaches_this_host
 from raft.store import Store
 from spec.webhooks import address_problem, origin_of
@@ -21,6 +21,6 @@ def refusal(store: Store, url: str, address: str) -> str:
     return ""
 
 
-def confined_refusal(store: Store, address: str) -> str:
+def tenant_refusal(store: Store, address: str) -> str:
     """Returns why a tenant's webhook may not contact the address; empty if it may. Raises OSError."""
-    return confined_problem(store, address) or (INSIDE.format(address) if reaches_this_host(address) else "")
+    return tenant_host_problem(store, address) or (INSIDE.format(address) if reaches_this_host(address) else "")

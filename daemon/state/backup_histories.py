@@ -9,7 +9,7 @@ from daemon.state.backups import series_of
 from proto.data_backups_pb2 import BackupSnapshot
 from proto.objects_pb2 import Cluster, Volume
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.volumes.backups import ORIGINAL
 from spec.volumes.storage import full_name
 from spec.words import utc_text
@@ -18,7 +18,7 @@ SHOWN_MAX = 10
 
 
 def own_cluster(store: Store) -> Cluster:
-    return next(iter(whole(store).table(Cluster)), Cluster())
+    return next(iter(unfiltered(store).table(Cluster)), Cluster())
 
 
 def history_of(cluster: Cluster) -> str:

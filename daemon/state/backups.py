@@ -13,7 +13,7 @@ from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
 from proto.objects_pb2 import Tenant, Volume
 from proto.storage_pb2 import VolumeProblem
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.alerts import BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS
 from spec.volumes.storage import MEMORY, full_name
@@ -46,13 +46,13 @@ NOBODY = "(none)"
 
 
 def may_use(store: Store, target: BackupTarget, tenant: str) -> bool:
-    isolated = (whole(store).table(Tenant).unique("name", tenant) or Tenant()).isolated
+    isolated = (unfiltered(store).table(Tenant).unique("name", tenant) or Tenant()).isolated
     return tenant in target.tenants or (not isolated and NOT_ISOLATED in (target.tenants or [NOT_ISOLATED]))
 
 
 def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
     """Finds a target by name. Raises Refused, with the same message if it is missing or `tenant` may not use it."""
-    target = whole(store).table(BackupTarget).unique("name", name)
+    target = unfiltered(store).table(BackupTarget).unique("name", name)
     if target is None or (tenant and not may_use(store, target, tenant)):
         whose = f" for tenant {tenant}" if tenant else ""
         words = f"there is no backup target {name!r}{whose}; an admin creates one with `fairway backup target create`"

@@ -10,7 +10,7 @@ from daemon.state.leases import FLOATING_PREFIX
 from proto import objects_pb2 as objects
 from proto.rules.addresses import address_in, is_loopback, is_metadata, pools_of
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 
 class ClusterNetworks:
@@ -19,7 +19,7 @@ class ClusterNetworks:
 
     def __init__(self, store: Store) -> None:
         self._networks: list[IPv4Network | IPv6Network] = []
-        for text in _cluster_addresses(whole(store)):
+        for text in _cluster_addresses(unfiltered(store)):
             with contextlib.suppress(ValueError):  # not set
                 self._networks.append(ip_network(text, strict=False))
 

@@ -9,7 +9,7 @@ from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_ten
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Route
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 from spec.http.matching import is_within, names_covering
 from spec.http.routes import match_of
 from spec.http.service import ANY_HOST, hosts_of, tls_source
@@ -26,7 +26,7 @@ class Domains:
         self._tenant = isolated_tenant(store, tenant)
         self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
         self._foreign = [domain for each in other_isolated_tenants(store, tenant) for domain in each.domains]
-        services, named = _routed(store, tenant), nameable(store).table(objects.Service)
+        services, named = _routed(store, tenant), caller_view(store).table(objects.Service)
         self._own = _by_host(each for each in services if each.app == app)
         self._protected = _by_host(each for each in services if each.app != app and each.meta.id not in named)
 
@@ -101,7 +101,7 @@ def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
 
 
 def _routed(store: Store, tenant: str) -> list[objects.Service]:
-    services = whole(store).table(objects.Service)
+    services = unfiltered(store).table(objects.Service)
     return [each for each in services if each.meta.tenant == tenant and each.spec.http.routes and not each.removing]
 
 

@@ -27,7 +27,7 @@ from raft.schema import KINDS, meta_of
 from raft.settings import RaftSettings
 from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
-from raft.view import whole
+from raft.view import unfiltered
 from spec.words import bytes_text
 
 M = TypeVar("M", bound=Message)
@@ -91,9 +91,9 @@ class Draft:
     @cached_property
     def pools(self) -> Pools:
         """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
-        others = () if whole(self.store) is self.store else whole(self.store).table(objects.Volume)
+        others = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
         own = self.store.table(objects.Volume)
-        granted = {each.meta.name: each.pools for each in whole(self.store).table(objects.Tenant) if each.isolated}
+        granted = {each.meta.name: each.pools for each in unfiltered(self.store).table(objects.Tenant) if each.isolated}
         volumes = chain(self.volumes(), (volume for volume in others if volume.meta.id not in own))
         return Pools(volumes, granted, is_rehearsal(self.store))
 
@@ -237,7 +237,7 @@ class Draft:
 
     def builder(self) -> TransactionBuilder:
         """Returns the transaction of everything that differs from the store, in the order of the changes."""
-        builder, everything = TransactionBuilder().needs(self._level), whole(self.store)
+        builder, everything = TransactionBuilder().needs(self._level), unfiltered(self.store)
         referred = {each.revision_id for each in self._changed.values() if type(each) is objects.Task}
         for (name, identifier), after in self._changed.items():
             if type(after) is objects.TaskRevision and identifier not in referred:

@@ -10,7 +10,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message, kind_of_table
 from raft.store import Change, Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.stored import WORD_OF, WORDS
 
@@ -42,7 +42,7 @@ def owner_of_event(event: objects.Event) -> Owner:
 
 def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
     """Returns whether that time belongs to an earlier, removed tenant of the same name."""
-    tenant = whole(store).table(objects.Tenant).unique("name", name)
+    tenant = unfiltered(store).table(objects.Tenant).unique("name", name)
     return name != DEFAULT_TENANT and (tenant is None or unix_ms < tenant.meta.created_unix_ms)
 
 

@@ -11,7 +11,7 @@ from daemon.state.leases import HostPort, host_port, port_text
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 from spec.http.service import PROXY_PROGRAM
 from spec.words import names_text
 
@@ -62,10 +62,10 @@ def listens(node: objects.Node, port: HostPort) -> bool:
 
 def program_of(store: Store, node: objects.Node, listener: objects.HostListener) -> str:
     """Returns the listener's name for a message, if the caller may see the host's listeners and any task behind it."""
-    named = nameable(store)
+    named = caller_view(store)
     shown = named.get(objects.Node, node.meta.id) or objects.Node()
     task_id = listener.container_id
-    hidden_task = task_id in whole(store).table(objects.Task) and task_id not in named.table(objects.Task)
+    hidden_task = task_id in unfiltered(store).table(objects.Task) and task_id not in named.table(objects.Task)
     if hidden_task or listener not in shown.description.listeners:
         return "another program"
     return listener.program or THE_KERNEL

@@ -14,7 +14,7 @@ from proto.maintenance_pb2 import Maintenance
 from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import level_of
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from spec.app import DEFAULT_TENANT
@@ -44,7 +44,7 @@ class Importer(NamedTuple):
 
     tenant: str
     scopes: Scopes  # that get the image
-    limited: bool = False  # not an admin
+    untrusted: bool = False  # not an admin, or the cluster pulling for a strict tenant
 
     @property
     def owner(self) -> str:
@@ -176,10 +176,10 @@ def replaced_image(reference: str) -> str:
 
 def unused_images(store: Store) -> list[objects.Image]:
     """Returns the images that no service, revision, task or maintenance run uses, and that no service names."""
-    used, packages = images_in_use(store), packages_in_use(whole(store))
+    used, packages = images_in_use(store), packages_in_use(unfiltered(store))
     named = {
         (scopes_for(store, service), name)
-        for service in whole(store).table(objects.Service)
+        for service in unfiltered(store).table(objects.Service)
         if not service.removing
         for name in image_names(service.spec.container)
     }
@@ -201,7 +201,7 @@ def packages_in_use(store: Store) -> set[str]:
 def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
     """Returns the manifest digests that services, their earlier revisions and tasks use, each with the scopes in
     which they are looked up. Covers all tenants, since some share their images."""
-    store = whole(store)
+    store = unfiltered(store)
     uses: list[Any] = store.table(objects.Task).group_keys(_of_task)
     uses += store.table(objects.Service).group_keys(_of_service)
     return {(scope, digest) for tenant, app, digest in set(uses) for scope in app_scopes(store, tenant, app)}

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from daemon.node.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.volumes.storage import full_name
 
 
@@ -42,7 +42,7 @@ def _app_of(service: objects.Service) -> tuple[str]:
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Finds services by NAME, APP/NAME, `container_name` or id. An empty `target` gives all of `app`, or all."""
     wanted_app, slash, name = target.rpartition("/")
-    table, only = nameable(store).table(objects.Service), app or wanted_app
+    table, only = caller_view(store).table(objects.Service), app or wanted_app
     services = table.grouped(_app_of, only) if only else list(table)
     if not target:
         return services
@@ -79,7 +79,7 @@ def find_service(store: Store, target: str) -> objects.Service:
 
 def find_app(store: Store, name: str) -> objects.App:
     """Finds an app by name or id. Raises Refused."""
-    apps = nameable(store).table(objects.App)
+    apps = caller_view(store).table(objects.App)
     if found := [app for app in apps if name in (app.meta.name, app.meta.id)]:
         _require_one_tenant(name, found)
         return found[0]
@@ -90,7 +90,7 @@ def find_app(store: Store, name: str) -> objects.App:
 def find_tasks(store: Store, target: str) -> list[objects.Task]:
     """Finds tasks by id, unique id prefix, SERVICE.SLOT or APP/SERVICE.SLOT, or else those of a service."""
     wanted_app, slash, name = target.rpartition("/")
-    table = nameable(store).table(objects.Task)
+    table = caller_view(store).table(objects.Task)
     if (exact := table.get(target)) is not None:
         return [exact]
     tasks = list(table)
@@ -107,9 +107,11 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
         services = find_services(store, target)
     except Refused:
         known = {
-            (task.app, name) for task in nameable(store).table(objects.Task) for name in (task.meta.name, task.service)
+            (task.app, name)
+            for task in caller_view(store).table(objects.Task)
+            for name in (task.meta.name, task.service)
         }
-        apps = [app.meta.name for app in nameable(store).table(objects.App)]
+        apps = [app.meta.name for app in caller_view(store).table(objects.App)]
         if target in apps:
             parts = sorted(f"{app}/{name}" for app, name in known if app == target and "." not in name)
             raise Refused(
@@ -157,7 +159,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
     tenant, slash, name = text.rpartition("/")
     found = [
         policy
-        for policy in nameable(store).table(objects.Policy)
+        for policy in caller_view(store).table(objects.Policy)
         if policy.meta.id == text or (policy.meta.name == name and (not slash or policy.meta.tenant == tenant))
     ]
     if len(found) > 1:
@@ -165,7 +167,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
         raise Refused(f"{text!r} is the name of several policies ({names}); write TENANT/NAME")
     if found:
         return found[0]
-    services = list(nameable(store).table(objects.Service))
+    services = list(caller_view(store).table(objects.Service))
     if any(text == f"{each.app}/{each.meta.name}" and each.spec.HasField("policy") for each in services):
         raise Refused(
             f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
@@ -175,7 +177,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
-    volumes = [(full_name(each), each) for each in nameable(store).table(objects.Volume)]
+    volumes = [(full_name(each), each) for each in caller_view(store).table(objects.Volume)]
     for means in (
         lambda name, each: text in (name, each.meta.id),
         lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),

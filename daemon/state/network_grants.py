@@ -21,7 +21,7 @@ from net.model import (
 from proto import objects_pb2 as objects
 from proto.rules.paths import SITE_PORT, is_stretched
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.http.service import INGRESS_PORTS
 from spec.network import ANY_PORT
 from spec.tenants import port_range
@@ -76,7 +76,7 @@ def check_address_grants(store: Store, tenant: str, specs: Mapping[str, objects.
         return
     own = isolated_tenant(store, tenant)
     foreign = [cidr for other in other_isolated_tenants(store, tenant) for cidr in other.addresses]
-    others = (each for each in whole(store).table(objects.Service) if each.meta.tenant != tenant)
+    others = (each for each in unfiltered(store).table(objects.Service) if each.meta.tenant != tenant)
     foreign += [text for each in others for text in each.spec.floating_addresses]
     for name, address in wanted:
         refusal = f"service {name} cannot have the floating address {address}"

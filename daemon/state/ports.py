@@ -27,7 +27,7 @@ from daemon.state.network_grants import PortGrants
 from daemon.state.quota import check_ports, ports_of_tenant, quota_of
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 
 
 class Changes(Protocol):
@@ -124,11 +124,11 @@ class PortLeases:
     def _releases_port(self, holder_id: str, leaving: Set[str]) -> bool:
         holder = self._store.get(objects.Service, holder_id)
         if holder is None:  # another tenant's service keeps its lease until it is gone
-            return holder_id not in whole(self._store).table(objects.Service)
+            return holder_id not in unfiltered(self._store).table(objects.Service)
         return holder.removing or holder_id in leaving
 
     def _taken(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
-        holder = nameable(self._store).get(objects.Service, holder_id)
+        holder = caller_view(self._store).get(objects.Service, holder_id)
         name = f"service {holder.app}/{holder.meta.name}" if holder is not None else "another service"
         return Refused(
             f"service {service.meta.name} cannot publish port {port_text(port)}: it is published by "

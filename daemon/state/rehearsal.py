@@ -5,14 +5,14 @@ from __future__ import annotations
 from daemon.node.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.rehearsal import END_COMMAND, HELD_BACK
 
 TARGET_WRITES = "writes to backup targets"
 
 
 def is_rehearsal(store: Store) -> bool:
-    return any(cluster.rehearsal for cluster in whole(store).table(objects.Cluster))
+    return any(cluster.rehearsal for cluster in unfiltered(store).table(objects.Cluster))
 
 
 def refuse_in_rehearsal(store: Store, what: str) -> None:
@@ -23,4 +23,4 @@ def refuse_in_rehearsal(store: Store, what: str) -> None:
 
 def is_real(store: Store) -> bool:
     """Returns whether the cluster is known not to be a rehearsal; False on a voter that has no state yet."""
-    return any(not cluster.rehearsal for cluster in whole(store).table(objects.Cluster))
+    return any(not cluster.rehearsal for cluster in unfiltered(store).table(objects.Cluster))

@@ -13,7 +13,7 @@ from net.proxy.web_page import page_frontends
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, Issuer, Route
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.http.matching import names_covering
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT, match_of
@@ -66,7 +66,7 @@ def _page_services(store: Store) -> list[objects.Service]:
 def check_page_route(store: Store, route: Route) -> None:
     """Raises Refused unless the web page has its host name to itself: other content there could act as its users."""
     host = route.hosts[0]
-    for other in whole(store).table(objects.Service).where(has_routes):
+    for other in unfiltered(store).table(objects.Service).where(has_routes):
         if any(host in each.hosts for each in other.spec.http.routes):
             raise Refused(f"{_name(store, other)} has a route for {host}; choose another name", Kind.CONFLICT)
     spec = objects.ServiceSpec(http=Http(routes=[route]))
@@ -79,7 +79,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     publishing = next(_publishing(specs), "")
     if not routes and not publishing:
         return
-    everybody = [*whole(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
+    everybody = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
     others = [
         each
         for each in everybody
@@ -108,7 +108,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
 
 
 def _is_named(store: Store, service: objects.Service) -> bool:
-    return service.app == WEB_PAGE_APP or service.meta.id in nameable(store).table(objects.Service)
+    return service.app == WEB_PAGE_APP or service.meta.id in caller_view(store).table(objects.Service)
 
 
 def _name(store: Store, service: objects.Service) -> str:

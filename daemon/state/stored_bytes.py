@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from raft.schema import KINDS, Owner
 from raft.store import Change, Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.single_task import tasks_max
 
 TASK_BYTES = 1024  # expected of a task that is yet to be created; a running one has about 500
@@ -38,7 +38,7 @@ class _BytesByTenant:
 
 def stored_bytes(store: Store, tenant: str) -> int:
     """Returns the serialised size of the tenant's objects. A call costs what has changed since the previous one."""
-    return sum(whole(store).table(kind).derived(_BytesByTenant).sums[tenant] for kind in _COUNTED)
+    return sum(unfiltered(store).table(kind).derived(_BytesByTenant).sums[tenant] for kind in _COUNTED)
 
 
 def added_bytes(change: Change) -> int:

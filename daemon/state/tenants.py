@@ -12,7 +12,7 @@ from proto.accounts_pb2 import ROLE_ADMIN, ROLE_DEVELOPER, Account, Grant
 from proto.oidc_pb2 import OidcRule
 from proto.rules.roles import Verb, verbs_of
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.volumes.storage import full_name
 from spec.words import advice_in, in_tenant
@@ -29,18 +29,18 @@ def app_of(stored: Any) -> str:
 
 
 def isolated_tenants(store: Store) -> frozenset[str]:
-    return frozenset(tenant.meta.name for tenant in whole(store).table(objects.Tenant) if tenant.isolated)
+    return frozenset(tenant.meta.name for tenant in unfiltered(store).table(objects.Tenant) if tenant.isolated)
 
 
 def isolated_tenant(store: Store, name: str) -> objects.Tenant | None:
     """Returns the tenant with its grants, or None if it is not isolated and so needs no grants."""
-    tenant = whole(store).table(objects.Tenant).unique("name", name)
+    tenant = unfiltered(store).table(objects.Tenant).unique("name", name)
     return tenant if tenant is not None and tenant.isolated else None
 
 
 def other_isolated_tenants(store: Store, name: str) -> list[objects.Tenant]:
     """Returns the other isolated tenants, whose grants tenant `name` may not use. Messages must not name them."""
-    return [each for each in whole(store).table(objects.Tenant) if each.isolated and each.meta.name != name]
+    return [each for each in unfiltered(store).table(objects.Tenant) if each.isolated and each.meta.name != name]
 
 
 def grant_hint(tenant: str, option: str, value: object) -> str:
@@ -50,10 +50,10 @@ def grant_hint(tenant: str, option: str, value: object) -> str:
 
 def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
     """Yields the grants of each account that is not revoked, and of each OIDC rule."""
-    for account in whole(store).table(Account):
+    for account in unfiltered(store).table(Account):
         if not account.revoked_unix_ms:
             yield as_delegated(account.grants) if account.kind == Account.KIND_REGION else account.grants
-    yield from ([rule.grant] for rule in whole(store).table(OidcRule))
+    yield from ([rule.grant] for rule in unfiltered(store).table(OidcRule))
 
 
 def as_delegated(grants: Sequence[Grant]) -> list[Grant]:

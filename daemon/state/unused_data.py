@@ -12,7 +12,7 @@ from daemon.state.claims import copy_on, is_lost
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import UnusedData, VolumeProblem
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.volumes.storage import full_name
 from spec.words import names_text
@@ -24,7 +24,7 @@ Found = tuple[Node, UnusedData]
 
 def all_unused(store: Store) -> Iterator[Found]:
     """Yields the unused data that hosts reported, except those that the cluster has since put to use."""
-    store = whole(store)
+    store = unfiltered(store)
     for node in sorted(store.table(Node).where(_has_unused), key=lambda each: each.meta.name):
         for data in (each for each in node.description.storage.unused if not each.set_aside_of):
             volume = store.get(Volume, data.find.volume_id)
@@ -35,7 +35,7 @@ def all_unused(store: Store) -> Iterator[Found]:
 def set_aside(store: Store) -> dict[str, list[Found]]:
     """Returns the folders that were set aside for a copy or a move of their volume, by volume id."""
     found: dict[str, list[Found]] = {}
-    for node in sorted(whole(store).table(Node).where(_has_unused), key=lambda each: each.meta.name):
+    for node in sorted(unfiltered(store).table(Node).where(_has_unused), key=lambda each: each.meta.name):
         for data in (each for each in node.description.storage.unused if each.set_aside_of):
             found.setdefault(data.set_aside_of, []).append((node, data))
     return found
@@ -51,7 +51,7 @@ def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
 
 
 def meant_for(store: Store, data: UnusedData) -> Volume | None:
-    table = whole(store).table(Volume)
+    table = unfiltered(store).table(Volume)
     volume = table.get(data.find.volume_id) or table.unique("name", (DEFAULT_TENANT, data.app, data.name))
     return None if volume is None or volume.removing or is_lost(volume) else volume
 
@@ -66,7 +66,7 @@ def by_volume(store: Store) -> dict[str, list[Found]]:
 
 def named(store: Store, tenant: str, app: str, name: str) -> list[Found]:
     """Returns the unused data that match a volume's name. The volume need not exist yet."""
-    volume = whole(store).table(Volume).unique("name", (tenant, app, name))
+    volume = unfiltered(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])
     unknown = ((node, data) for node, data in all_unused(store) if meant_for(store, data) is None)

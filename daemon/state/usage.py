@@ -16,7 +16,7 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
 from raft.schema import meta_of
 from raft.store import Change, Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.http.service import hosts_of
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
@@ -31,7 +31,7 @@ class Holdings:
     """Lists the objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
-        self.store, self.tenant, self._changes = whole(store), tenant, changes
+        self.store, self.tenant, self._changes = unfiltered(store), tenant, changes
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> Holdings:

@@ -24,7 +24,7 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
             >= TENANT_WEBHOOKS_MAX
         ):
             raise Refused(f"tenant {tenant} has {TENANT_WEBHOOKS_MAX} webhooks already; remove one", Kind.EXHAUSTED)
-        if problem := confined_problem(draft.store, webhook.host):
+        if problem := tenant_host_problem(draft.store, webhook.host):
             raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
     webhook.audit_revision = draft.store.revision if AUDIT in webhook.events else 0
     draft.create(webhook)
@@ -33,7 +33,7 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
         draft.needs(ACCESS_LEVEL)
 
 
-def confined_problem(store: Store, host: str) -> str:
+def tenant_host_problem(store: Store, host: str) -> str:
     """Returns why a tenant's webhook may not contact an address, or ""; a name is checked once it is resolved. The
     leader sends the requests, and it can reach every host and every tenant's tasks."""
     return address_problem(host) or (INSIDE.format(host) if host in ClusterNetworks(store) else "")

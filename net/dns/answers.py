@@ -1,4 +1,4 @@
-"""From a query and an asker to the packets of the answer, and a store of such packets ready to be sent."""
+"""Builds the packets that answer a client's query, and caches them ready to be sent."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from net.desired_changes import Change, DesiredIndex
 from net.dns import messages as message
 from net.dns.messages import MalformedMessage, Query, Record
+from net.dns.model import Asker, Outcome, Place, Resolution
 from net.dns.names import NameIndex
-from net.dns.resolution import Asker, Outcome, Place, Resolution
 from net.model import DesiredNetwork
 from proto.process.fault_boundary import describe
 

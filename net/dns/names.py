@@ -21,11 +21,11 @@ from functools import partial
 
 from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.desired_changes import Change, DesiredIndex
-from net.dns import zones
+from net.dns import special_names
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
+from net.dns.model import Asker, Outcome, Place, Resolution
 from net.dns.regions import RegionNames, exported, full_name
-from net.dns.resolution import Asker, Outcome, Place, Resolution
 from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
@@ -44,7 +44,7 @@ class NameIndex:
         self._index = DesiredIndex()
         self._domain = ""
         self._ipv6_prefix = ""
-        self._pools: tuple[zones.Pool, ...] = ()
+        self._pools: tuple[special_names.Pool, ...] = ()
         self._own = {GATEWAY_ADDRESS}  # addresses of this host
         # (app, name) -> service id -> networks that the name holds in; None: all of the service's
         self._names: dict[tuple[str, str], dict[str, frozenset[str] | None]] = defaultdict(dict)
@@ -156,9 +156,9 @@ class NameIndex:
         """What a lower-case name without a dot at its end means; `kind` only decides what is asked of others."""
         if asker is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
-        if (addresses := zones.own_addresses(name)) is not None:
+        if (addresses := special_names.own_addresses(name)) is not None:
             return Resolution(Outcome.FOUND, (Place(name, addresses[0], addresses[1], False),), zone="localhost")
-        if zones.never_exists(name):
+        if special_names.never_exists(name):
             return Resolution(Outcome.MISSING)
         if name.endswith(".arpa"):
             return self._reverse(name, asker)
@@ -192,14 +192,14 @@ class NameIndex:
 
     def _reverse(self, name: str, asker: Asker | Outcome) -> Resolution:
         """The name of a task or service from its address's reverse name."""
-        asked = zones.read_reverse(name)
+        asked = special_names.read_reverse(name)
         pool = next((pool for pool in self._pools if asked is not None and asked.within(pool)), None)
         if asked is None or pool is None:
             return Resolution(Outcome.FOREIGN)
         if not isinstance(asker, Asker):
             return Resolution(Outcome.UNKNOWN_ASKER)
-        zone = zones.reverse_zone(name, pool)
-        if not asked.whole:
+        zone = special_names.reverse_zone(name, pool)
+        if not asked.is_address:
             return Resolution(Outcome.FOUND, zone=zone)
         address = str(ipaddress.IPv4Address(int(asked.first) & 0xFFFFFFFF))
         networks: Iterable[str] = ()

@@ -8,9 +8,9 @@ import socket as plain_socket
 import trio
 
 from net.dns.answers import Answers
+from net.dns.forwarder import Upstream
 from net.dns.tcp import CONNECTIONS_MAX, TcpService
 from net.dns.udp import UdpService
-from net.dns.upstream import Upstream
 from net.dns_ports import DNS_PORT
 from net.model import Counters
 from proto.process.backoff import Backoff

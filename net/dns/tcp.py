@@ -9,9 +9,9 @@ from collections import Counter
 import trio
 
 from net.dns.answers import Answers, Passed
+from net.dns.forwarder import Upstream
 from net.dns.limits import MAKING_POINTS as POINTS_EACH
 from net.dns.limits import POINTS_PER_WINDOW, WINDOW_SECONDS
-from net.dns.upstream import Upstream
 from net.model import Counters
 
 log = logging.getLogger(__name__)

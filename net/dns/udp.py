@@ -21,8 +21,8 @@ import trio
 
 from net.dns import messages as message
 from net.dns.answers import Answers, Packets, Passed
+from net.dns.forwarder import Upstream
 from net.dns.limits import AskerState, Limits
-from net.dns.upstream import Upstream
 from net.model import Counters
 
 # Many UDP datagrams a system call: recvmmsg(2) and sendmmsg(2), which Python's socket module does not have.

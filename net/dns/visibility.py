@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from net.dns.resolution import Asker
+from net.dns.model import Asker
 from net.model import Frontend
 
 

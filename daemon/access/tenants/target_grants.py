@@ -16,7 +16,7 @@ from proto.objects_pb2 import Tenant, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.words import names_text
 
@@ -24,12 +24,12 @@ NAMES_SHOWN_MAX = 20
 
 
 def usable_targets(store: Store, tenant: str) -> list[str]:
-    return sorted(each.meta.name for each in whole(store).table(BackupTarget) if may_use(store, each, tenant))
+    return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if may_use(store, each, tenant))
 
 
 def named_targets(store: Store, tenant: str) -> list[str]:
     """Returns the targets that name the tenant, and so stay usable when it becomes isolated."""
-    return sorted(each.meta.name for each in whole(store).table(BackupTarget) if tenant in each.tenants)
+    return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if tenant in each.tenants)
 
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
@@ -43,7 +43,7 @@ def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
     store = draft.store
     name = tenant.meta.name
     wanted_ids = {find_target(store, each).meta.id for each in wanted}
-    for before in whole(store).table(BackupTarget):
+    for before in unfiltered(store).table(BackupTarget):
         is_open = not before.tenants or NOT_ISOLATED in before.tenants
         implied = is_open and not tenant.isolated
         if (implied or name in before.tenants) == (before.meta.id in wanted_ids):
@@ -58,7 +58,7 @@ def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
 
 def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
     """Yields a warning if the tenant has volumes that name this target, which it may no longer use."""
-    volumes = (each for each in whole(store).table(Volume) if each.backup.target == target)
+    volumes = (each for each in unfiltered(store).table(Volume) if each.backup.target == target)
     if names := sorted(name_in_cluster(each) for each in volumes if tenant_of(each) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = [f"{len(names) - NAMES_SHOWN_MAX} more volumes"]
@@ -77,4 +77,4 @@ def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterato
 
 
 def _not_isolated(store: Store) -> set[str]:
-    return {DEFAULT_TENANT, *(each.meta.name for each in whole(store).table(Tenant) if not each.isolated)}
+    return {DEFAULT_TENANT, *(each.meta.name for each in unfiltered(store).table(Tenant) if not each.isolated)}

@@ -95,7 +95,7 @@ class VolumeImports:
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
-        if self._serving.visitors(target.volume_id) > 1:  # its reader would miss what is deleted meanwhile
+        if self._serving.pin_count(target.volume_id) > 1:  # its reader would miss what is deleted meanwhile
             name = f"volume {target.app}/{target.volume}"
             raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
         if holds_data and not target.replace:

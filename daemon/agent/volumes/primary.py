@@ -72,7 +72,7 @@ class Primary(Role):
 
     @property
     def _in_use(self) -> bool:
-        return bool(self.hold.tasks or self.host.visits[self.id])
+        return bool(self.hold.tasks or self.host.pins[self.id])
 
     @property
     def _has_users(self) -> bool:
@@ -99,7 +99,7 @@ class Primary(Role):
                     raise
                 if not self._opened and Can.FILES in capabilities(self.volume.storage):
                     self._opened = True
-                    if self.host.visits[self.id] <= (not task_id):  # so no import is under way
+                    if self.host.pins[self.id] <= (not task_id):  # so no import is under way
                         await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
         return self.driver
 
@@ -219,7 +219,7 @@ class Primary(Role):
 
     async def _clone(self) -> None:
         source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
-        async with visit(self.host, source) as driver, driver.sending(point, "") as stream:
+        async with keep_mounted(self.host, source) as driver, driver.sending(point, "") as stream:
             await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
 
     async def _mount(self) -> None:
@@ -247,7 +247,7 @@ class Primary(Role):
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
             asked[self._growth] = partial(driver.grow, self._in_use or self._sending.busy)
         for each in volume.snapshots if volume.created else ():
-            if each.discard and not self._sending.busy and not self.host.visits[self.id]:
+            if each.discard and not self._sending.busy and not self.host.pins[self.id]:
                 asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
             elif not each.discard and not each.handle:
                 asked[each.id] = partial(driver.snapshot, each.id)
@@ -369,12 +369,12 @@ async def usable(host: VolumeHost, volume_id: str, waiting: Callable[[], None] =
 
 
 @contextlib.asynccontextmanager
-async def visit(host: VolumeHost, volume_id: str) -> AsyncIterator[Driver]:
+async def keep_mounted(host: VolumeHost, volume_id: str) -> AsyncIterator[Driver]:
     """Keeps a volume mounted and on this host."""
     role = None
     with trio.move_on_after(SOURCE_S_MAX):
         role = await usable(host, volume_id)
     if role is None:
         raise StorageFailure("it is not ready on its host; `fairway volume why` says why")
-    with role.operation(), host.visited(volume_id):
+    with role.operation(), host.pinned(volume_id):
         yield await role.open()

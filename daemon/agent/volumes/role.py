@@ -58,17 +58,17 @@ class VolumeHost:
     has_task: Callable[[str], bool]  # whether something of it may still be here
     promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
     roles: dict[str, Role] = field(default_factory=dict)
-    visits: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
+    pins: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
     steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))
     transfers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(TRANSFERS_AT_ONCE_MAX))
 
     @contextlib.contextmanager
-    def visited(self, volume_id: str) -> Iterator[None]:
-        self.visits[volume_id] += 1
+    def pinned(self, volume_id: str) -> Iterator[None]:
+        self.pins[volume_id] += 1
         try:
             yield
         finally:
-            self.visits -= Counter([volume_id])
+            self.pins -= Counter([volume_id])
 
 
 class Role:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.volumes.presence import Presence
-from daemon.agent.volumes.primary import POLL_INTERVAL_S, visit
+from daemon.agent.volumes.data_guard import DataGuard
+from daemon.agent.volumes.primary import POLL_INTERVAL_S, keep_mounted
 from daemon.agent.volumes.role import Copy, VolumeHost
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
@@ -26,9 +26,9 @@ VIEW_LAG_S_MAX = 5.0  # the caller may have heard of a change before this host
 
 
 class VolumeServing:
-    def __init__(self, host: VolumeHost, presence: Presence) -> None:
+    def __init__(self, host: VolumeHost, data_guard: DataGuard) -> None:
         self._host = host
-        self._presence = presence
+        self._data_guard = data_guard
 
     def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
         given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
@@ -75,17 +75,17 @@ class VolumeServing:
         if volume is None:
             raise StorageFailure("it is not on this host")
         if volume.HasField("claim"):
-            async with visit(self._host, volume_id) as driver:
+            async with keep_mounted(self._host, volume_id) as driver:
                 if snapshot_id and snapshot_id not in await driver.points():
                     raise StorageFailure("this snapshot cannot be exported; clone it and export the clone")
                 yield driver.data_at(snapshot_id) if snapshot_id else driver.data
         else:
-            with self._host.visited(volume_id):
-                yield await self._presence.folder(volume)
+            with self._host.pinned(volume_id):
+                yield await self._data_guard.folder(volume)
 
-    def visitors(self, volume_id: str) -> int:
+    def pin_count(self, volume_id: str) -> int:
         """Returns how many imports, exports and clones have the volume open."""
-        return self._host.visits[volume_id]
+        return self._host.pins[volume_id]
 
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
         with _refusing():

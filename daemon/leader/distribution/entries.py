@@ -62,7 +62,7 @@ class Parts:
     def entries(self, part: str) -> Mapping[str, bytes]:
         return self._entries.get(part, {})
 
-    def whole(self, part: str) -> bytes:
+    def serialised(self, part: str) -> bytes:
         """Returns all entries of a part, followed by its digest."""
         joined = self._joined.get(part)
         if joined is None:

@@ -182,7 +182,7 @@ class Outboxes:
 
     def _state(self, outbox: Outbox) -> bytes:
         if outbox.digests is not None:
-            state = self._plan.whole(outbox.node_id, outbox.digests)
+            state = self._plan.complete_state(outbox.node_id, outbox.digests)
         elif outbox.pending or outbox.confirm:
             header = HostState(revision=self._plan.revision, unconfirmed=not outbox.confirm)
             state = b"".join([header.SerializeToString(), *_merged(outbox.pending).values()])

@@ -90,13 +90,13 @@ class Distribution:
         for service_id in self._networks:
             self._scopes.set_offer(service_id, self._offered(service_id))
 
-    def whole(self, node_id: str, digests: Mapping[str, int]) -> bytes:
+    def complete_state(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
         parts, left = self._parts, dict(digests)
         state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
         wanted = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
-        stale = [parts.whole(part) for part in wanted if left.pop(part, 0) != parts.digest(part)]
+        stale = [parts.serialised(part) for part in wanted if left.pop(part, 0) != parts.digest(part)]
         state.digests.update(dict.fromkeys(left, 0))
         return b"".join([state.SerializeToString(), *stale])
 

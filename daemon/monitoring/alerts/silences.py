@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, CreateSilenceReply, CreateSilenceRequest, Silence
 from proto.http_pb2 import Certificate
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 from spec.alerts import DEFAULT_ALERTS
 from spec.words import duration_text
 
@@ -31,12 +31,12 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
         raise Refused(f"a silence lasts between 1 s and {duration_text(DURATION_MS_MAX)}")
     if len(request.comment) > COMMENT_CHARACTERS_MAX:
         raise Refused(f"the comment has {len(request.comment)} characters; the limit is {COMMENT_CHARACTERS_MAX}")
-    seen = nameable(draft.store)
+    seen = caller_view(draft.store)
     silence = _scope(seen, request.target) if request.target else Silence(meta=objects.Meta(tenant=tenant))
     if request.alert:
         _check_name(seen, request.alert, silence)
         silence.alert = request.alert
-    if sum(each.meta.tenant == silence.meta.tenant for each in whole(draft.store).table(Silence)) >= SILENCES_MAX:
+    if sum(each.meta.tenant == silence.meta.tenant for each in unfiltered(draft.store).table(Silence)) >= SILENCES_MAX:
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
     silence.meta.id, silence.meta.format = draft.new_id(), 1
     silence.meta.name = silence.meta.id[:8]
@@ -52,7 +52,7 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
 
 def plan_end_silence(draft: Draft, text: str) -> Silence:
     """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
-    found = [each for each in nameable(draft.store).table(Silence) if _has_id(each, text)]
+    found = [each for each in caller_view(draft.store).table(Silence) if _has_id(each, text)]
     if len(found) > 1:
         raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
     if not found:

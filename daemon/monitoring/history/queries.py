@@ -25,7 +25,7 @@ from proto import history_pb2 as history
 from proto import objects_pb2 as objects
 from proto.rules.history import UNITS
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.volumes.storage import full_name
 from spec.words import in_tenant
 
@@ -181,7 +181,7 @@ def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
         if name and slot.isascii() and slot.isdecimal():
             return lookup.find_service(store, name), slot.lstrip("0") or "0"
     task = lookup.find_tasks(store, target)[0]
-    if (service := nameable(store).get(objects.Service, task.service_id)) is None:
+    if (service := caller_view(store).get(objects.Service, task.service_id)) is None:
         raise Refused(f"the service of {target!r} was removed, and its history with it", Kind.NOT_FOUND)
     return service, str(task.slot)
 

@@ -16,7 +16,7 @@ import trio
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
-from daemon.node.join_port.limits import Connection, Connections, JoinLimits
+from daemon.node.join_port.limits import Connection, Connections, JoinPortLimits
 from daemon.node.metrics import Visible
 from proto.process import beat
 from proto.process.sockets import Sockets
@@ -52,7 +52,7 @@ class MetricsServer:
     ) -> None:
         self._identity, self._sockets, self._admit, self._pages, self._opened = identity, sockets, admit, pages, opened
         self._tls: tuple[int, ssl.SSLContext] | None = None  # with the identity's generation
-        self._open = Connections(JoinLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
+        self._open = Connections(JoinPortLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
         self._limiter = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
 
     async def run(self, address: str, port: int) -> None:

@@ -35,7 +35,7 @@ _BAD_KEY = "`after` must be the `next` of a page of the same kind"
 def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
     """Narrows the filter to the caller's tenants and app, to use the indexes. It does not replace `may_see_event`."""
     grants = access.rights.with_verb(access.verb)
-    tenants = {access.tenant} if access.confined else {grant.tenant for grant in grants}
+    tenants = {access.tenant} if access.tenant_scoped else {grant.tenant for grant in grants}
     apps = {grant.app for grant in grants}
     app = wanted.app or (apps.pop() if len(apps) == 1 else "")
     return replace(wanted, tenants=() if "" in tenants else tuple(sorted(tenants)), app=app)

@@ -25,7 +25,7 @@ from proto.rollouts_pb2 import Rollout
 from proto.summaries_pb2 import Problem, Summary, SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it is on the page
 
@@ -35,7 +35,7 @@ class ListBuilder:
 
     def __init__(self, store: Store, tallies: Tallies, leader_id: str) -> None:
         self.store, self.tallies, self.leader_id = store, tallies, leader_id
-        self._tasks = whole(store).table(objects.Task)
+        self._tasks = unfiltered(store).table(objects.Task)
 
     @cached_property
     def services(self) -> dict[str, objects.Service]:
@@ -74,7 +74,7 @@ class ListBuilder:
         return lookup.find_node(self.store, query.node).meta.id if query.node else ""
 
     def _node_name(self, node_id: str) -> str:
-        node = whole(self.store).get(objects.Node, node_id)
+        node = unfiltered(self.store).get(objects.Node, node_id)
         return node.meta.name if node is not None else ""
 
     async def _nodes(self, query: Query) -> list[Match]:

@@ -21,7 +21,7 @@ from daemon.monitoring.webhooks.message import Message, one_line
 from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import opened_field
 from daemon.node.outgoing import Guard, is_public
-from daemon.state.address_guards import confined_refusal, refusal
+from daemon.state.address_guards import refusal, tenant_refusal
 from daemon.state.draft import Draft, preview
 from daemon.state.rehearsal import is_rehearsal
 from proto import objects_pb2 as objects
@@ -56,7 +56,7 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
 
     def guard(address: str) -> str:
         addresses.append(address)
-        return confined_refusal(store, address) if webhook.confined else refusal(store, url, address)
+        return tenant_refusal(store, address) if webhook.confined else refusal(store, url, address)
 
     login = base64.b64encode(webhook.user.encode() + b":" + password).decode() if password else ""
     if webhook.type == Webhook.TYPE_EMAIL:

@@ -9,13 +9,13 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.tenants import isolated_tenant, tenant_of
-from daemon.state.webhooks import confined_problem
+from daemon.state.webhooks import tenant_host_problem
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, JwtAuth
 from proto.key_sets_pb2 import KeySet
 from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.http.auth import REFRESH_MS, key_set_name, newer_auth
 from spec.http.files import ContentOf
 from spec.webhooks import address_problem
@@ -29,7 +29,7 @@ Key = tuple[str, str]  # tenant, and the name of a key set
 
 def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
     """Raises Refused if a route's authentication is not allowed. Host names in URLs are checked when resolved."""
-    store, names = whole(store), set()
+    store, names = unfiltered(store), set()
     for route in (route for http in https.values() for route in http.routes):
         if newer := newer_auth(route, content_of):
             require_level(store, MONITORING_LEVEL, newer)
@@ -38,7 +38,7 @@ def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], c
             host = urlsplit(route.jwt_auth.url).hostname or ""
             if problem := address_problem(host):
                 raise Refused(f"auth.jwt.url: {problem}", Kind.DENIED)
-            if isolated_tenant(store, tenant) is not None and confined_problem(store, host):
+            if isolated_tenant(store, tenant) is not None and tenant_host_problem(store, host):
                 raise Refused(f"auth.jwt.url: {CLOSED_TO_TENANTS.format(host)}", Kind.DENIED)
     others = wanted_key_sets(store, without=(tenant, app)) if names else {}
     if len(names.union(name for owner, name in others if owner == tenant)) > TENANT_KEY_SETS_MAX:
@@ -64,7 +64,7 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
     """Returns the problem with a route's JWT keys for the route list, or ""."""
     if not auth.url:
         return ""
-    stored = whole(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
+    stored = unfiltered(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
     if stored is None:
         return "waits for its JWT keys"
     return stored.problem and f"{'uses its last JWT keys' if stored.keys else 'has no JWT keys'}: {stored.problem}"

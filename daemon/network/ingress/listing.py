@@ -10,7 +10,7 @@ from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.http.backends import passes_through
 from spec.http.matching import names_covering
 from spec.http.routes import forwards
@@ -20,11 +20,11 @@ from spec.tenants import domain_owners
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     """Returns the visible routes. Their TLS settings may come from a hidden route with the same host name."""
     views, shown = [], _table(store)
-    table = shown if store is whole(store) else _table(whole(store))
+    table = shown if store is unfiltered(store) else _table(unfiltered(store))
     for host, entries in shown.items():
         name = certified_as(table, host)
         of_http = tls_of(table.get(name, ()))
-        issued = whole(store).table(http.Certificate).unique("name", name or host)
+        issued = unfiltered(store).table(http.Certificate).unique("name", name or host)
         for entry in entries:
             tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else of_http
             view = http.RouteView(
@@ -56,14 +56,14 @@ def is_served_by_others(store: Store, host: str) -> bool:
     seeming = next((name for name in names if name in shown), "")
     if not seeming:
         return False
-    table = _table(whole(store))
-    withheld = withheld_names(table, domain_owners(whole(store).table(objects.Tenant)))
+    table = _table(unfiltered(store))
+    withheld = withheld_names(table, domain_owners(unfiltered(store).table(objects.Tenant)))
     return seeming != next(name for name in names if name in table or name in withheld)
 
 
 def _table(store: Store) -> dict[str, list[Entry]]:
     routed = (frontend_of(store, each) for each in store.table(objects.Service) if each.spec.http.routes)
-    clusters = store.table(objects.Cluster) if store is whole(store) else ()  # the page belongs to no tenant
+    clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the page belongs to no tenant
     return route_table([*filter(None, routed), *(each for one in clusters for each in page_frontends(one))])
 
 

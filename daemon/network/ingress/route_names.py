@@ -10,7 +10,7 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import ReadTrafficRequest, RouteTraffic
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 
 HIDDEN_CALLER = "(other)"
@@ -18,9 +18,9 @@ HIDDEN_CALLER = "(other)"
 
 class RouteNames:
     def __init__(self, store: Store, tenant: str = "") -> None:
-        """Takes the tenant that the call is confined to, whose prefix is then removed from names."""
+        """Takes the tenant that the call is scoped to, whose prefix is then removed from names."""
         self._prefix = f"{tenant}/" if tenant not in ("", DEFAULT_TENANT) else ""
-        self._apps = None if store is whole(store) else {_name_of(app) for app in store.table(objects.App)}
+        self._apps = None if store is unfiltered(store) else {_name_of(app) for app in store.table(objects.App)}
         # The log may have lines of an earlier tenant of this name.
         self._since_unix_ms = (isolated_tenant(store, tenant) or objects.Tenant()).meta.created_unix_ms
 

@@ -33,7 +33,7 @@ from proto.http_pb2 import Http, Mesh, Route, RouteTls
 from proto.process import clock
 from proto.process.fault_boundary import describe
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.http.auth import KEY_SET_BYTES_MAX
 from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
@@ -106,7 +106,7 @@ async def _validate(
         usable = key in used or newest_of(context.store, tenant, *key)  # the commit refuses any other
         if key in given:
             contents[file.file_id] = given[key]
-        elif usable and (stored := newest_of(whole(context.store), tenant, *key)):  # a view may hide its content
+        elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
     own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
@@ -124,7 +124,7 @@ async def _validate(
 
 def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
     """Raises Refused (EXHAUSTED) if a tenant's routes are too large. Routes and files count once per host name."""
-    store = whole(store)
+    store = unfiltered(store)
 
     @cache
     def file_bytes(kind: objects.FileKind.ValueType, name: str) -> int:

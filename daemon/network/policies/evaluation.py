@@ -19,7 +19,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.addresses import parse_address
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 _PORTLESS = ("icmp",)
 _HIDDEN = "(hidden)"
@@ -49,7 +49,7 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
     """Returns the verdict of all policies, networks and trusted ranges, without naming what `store` hides."""
     networks = {key: network_value(network) for key, network in networks_of(store).items()}
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
-    values = (policy_value(policy) for policy in whole(store).table(objects.Policy))
+    values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
     shown = store.table(objects.Policy)
     policies = (each if each.policy_id in shown else replace(each, name=_HIDDEN) for each in values)
     return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
@@ -57,7 +57,7 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
     """Returns all networks by id, masking the names of those that `store` hides."""
-    found = {network.meta.id: network for network in whole(store).table(objects.Network)}
+    found = {network.meta.id: network for network in unfiltered(store).table(objects.Network)}
     for key in [key for key in found if key not in store.table(objects.Network)]:
         found[key] = deepcopy(found[key])
         found[key].app = found[key].meta.name = _HIDDEN
@@ -129,12 +129,12 @@ def _by_address(store: Store, address: str) -> Party:
     for node in store.table(objects.Node):
         if ours in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
-    for cluster in store.table(objects.Cluster) if store is not whole(store) else ():
+    for cluster in store.table(objects.Cluster) if store is not unfiltered(store) else ():
         if within(ours, cluster.network.host_pool) or within(ours, cluster.network.vip_pool):
             raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 
 
 def _frontend(store: Store, service: objects.Service | None) -> Frontend | None:
-    found = frontend_of(whole(store), service) if service is not None else None
+    found = frontend_of(unfiltered(store), service) if service is not None else None
     return frontend_value(found) if found is not None else None

@@ -106,7 +106,7 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
 def _on_behalf(call: Call) -> str:
     access = call.access
     behalf = OnBehalf(actor=access.rights.actor, grants=access.rights.grants)
-    if behalf.ByteSize() > BEHALF_BYTES_MAX and access.confined:
+    if behalf.ByteSize() > BEHALF_BYTES_MAX and access.tenant_scoped:
         behalf = OnBehalf(
             actor=behalf.actor, grants=[each for each in behalf.grants if each.tenant in ("", call.tenant)]
         )
@@ -118,7 +118,7 @@ def _on_behalf(call: Call) -> str:
 def _remote_tenant(call: Call) -> str:
     """Returns the tenant to send. Without one, the peer would choose by its grants and might deploy to another."""
     rule = call.method.rule
-    is_fixed = rule.scope is Scope.TENANT and (call.access.confined or rule.verb not in (Verb.VIEW, Verb.ADMIN))
+    is_fixed = rule.scope is Scope.TENANT and (call.access.tenant_scoped or rule.verb not in (Verb.VIEW, Verb.ADMIN))
     return call.tenant if is_fixed else call.caller.tenant
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class JoinLimits:
+class JoinPortLimits:
     """Holds the limits of one join server."""
 
     connections_max: int = 64
@@ -57,7 +57,7 @@ class Connections:
     When it is full, a new one evicts the oldest of the address with the most, so that idle ones lock nobody out.
     """
 
-    def __init__(self, limits: JoinLimits) -> None:
+    def __init__(self, limits: JoinPortLimits) -> None:
         self._limits = limits
         self._open: dict[Connection, None] = {}  # oldest first
 

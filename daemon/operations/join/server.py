@@ -20,7 +20,7 @@ from daemon.node.identity.certificates import certificate_pem
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
 from daemon.node.join_port.frames import REQUEST_BYTES_MAX, FrameError, NoFrame, receive_frame, send_frame
-from daemon.node.join_port.limits import AttemptLimiter, Connection, Connections, JoinLimits
+from daemon.node.join_port.limits import AttemptLimiter, Connection, Connections, JoinPortLimits
 from daemon.node.rpc.errors import is_removal
 from daemon.operations.join.relay import Incoming, relay
 from proto import host_pb2
@@ -63,7 +63,7 @@ class JoinServer:
         register: Register,
         leader: Callable[[], LeaderEndpoint | None],
         sockets: Sockets,
-        limits: JoinLimits | None = None,
+        limits: JoinPortLimits | None = None,
         *,
         authorities: Callable[[], Sequence[Authority]] = tuple,
         renew_without_leader: Callable[[host_pb2.JoinRequest], host_pb2.JoinReply | None] = lambda _: None,
@@ -79,7 +79,7 @@ class JoinServer:
         self._tls = NodeTls(identity)
         self._register = register
         self._leader = leader
-        self._limits = limits = limits if limits is not None else JoinLimits()
+        self._limits = limits = limits if limits is not None else JoinPortLimits()
         bounds = limits.wrong_tokens_max, limits.wrong_token_window_ms, limits.wrong_token_addresses_max
         self._wrong_tokens, self._logged = AttemptLimiter(*bounds), AttemptLimiter(*bounds)
         self._open = Connections(limits)

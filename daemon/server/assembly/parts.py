@@ -33,8 +33,8 @@ from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.usage.collector import UsageCollector
 from daemon.agent.volumes.agent import HostVolumes
+from daemon.agent.volumes.data_guard import DataGuard
 from daemon.agent.volumes.importing import VolumeImports
-from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
@@ -187,10 +187,10 @@ class Parts:
         holds = machine.holds()
         host = VolumeHost(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
-        self.presence = Presence(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
-        self.serving = VolumeServing(host_volumes.host, self.presence)
+        self.data_guard = DataGuard(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
+        self.serving = VolumeServing(host_volumes.host, self.data_guard)
         self.imports = VolumeImports(volumes, view, self.serving)
-        self.restore_gate = RestoreGate(view, self.presence.open)
+        self.restore_gate = RestoreGate(view, self.data_guard.open)
         pools = [pool.name for pool in config.storage.pools]
         self.usage = UsageCollector(
             view, runtime.groups, machine.system, pools, partial(sample_volumes, host_volumes.host)

@@ -9,14 +9,14 @@ from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.addresses import is_in
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 ADDRESSES_MAX = 32  # each runs its own hook
 
 
 def check_new_address(store: Store, new: ClusterAddress) -> None:
     """Raises Refused if the address is taken or unusable, or the cluster has too many."""
-    store = whole(store)
+    store = unfiltered(store)
     if len(store.table(ClusterAddress)) >= ADDRESSES_MAX:
         raise Refused(f"there are {ADDRESSES_MAX} addresses already", Kind.EXHAUSTED)
     for each in store.table(ClusterAddress):

@@ -21,7 +21,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.exports import names_regions
 from spec.policies import check_policy
@@ -39,7 +39,7 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
     if not request.policies:
         raise Refused("there is no policy to apply")
     seen: set[tuple[str, str]] = set()
-    tenants = {tenant.meta.name for tenant in whole(store).table(objects.Tenant)}
+    tenants = {tenant.meta.name for tenant in unfiltered(store).table(objects.Tenant)}
     table = store.table(objects.Policy)
     changed: dict[int, objects.Policy] = {}
     for index, asked in enumerate(request.policies):
@@ -81,7 +81,7 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
 
 def _check_count(store: Store, created: list[str]) -> None:
     """Raises Refused if there would be too many policies. `created` holds the tenant of each new one."""
-    counts = Counter([*created, *(policy.meta.tenant for policy in whole(store).table(objects.Policy))])
+    counts = Counter([*created, *(policy.meta.tenant for policy in unfiltered(store).table(objects.Policy))])
     if counts.total() > POLICIES_MAX:
         raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
     for tenant in isolated_tenants(store).intersection(created):
@@ -113,7 +113,7 @@ def _warnings(store: Store, policy: objects.Policy) -> Iterator[str]:
     if not any(matches(value.selects, each) for each in services):
         yield f"policy {policy.meta.name} selects no service that is there now"
     for selector in dict.fromkeys(selectors(value)):
-        seen = store is whole(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
+        seen = store is unfiltered(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
         if not seen:
             yield f"policy {policy.meta.name}: tenant {selector.tenant} needs a matching rule of its own"
         elif not any(matches(selector, each) for each in services):

@@ -20,7 +20,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
@@ -166,7 +166,7 @@ def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.F
 
 def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
     """Deletes all versions of a file. Raises Refused while a service or a task uses one."""
-    versions = versions_of(nameable(draft.store), tenant, kind, name)
+    versions = versions_of(caller_view(draft.store), tenant, kind, name)
     word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)

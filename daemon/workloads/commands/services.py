@@ -13,7 +13,7 @@ from daemon.state.services import Part, external_ids, external_name, is_global, 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
 
@@ -92,7 +92,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str
 def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
     """Returns the app, or a stand-in if only its volumes remain, so that they can be removed under its name."""
     if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
-        for volume in nameable(store).table(objects.Volume):
+        for volume in caller_view(store).table(objects.Volume):
             if volume.app == request.app:
                 return objects.App(meta=objects.Meta(name=volume.app, tenant=volume.meta.tenant))
     return find_app(store, request.app)

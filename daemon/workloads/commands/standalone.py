@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.rules.levels import STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.app import part_name_problem
 from spec.volumes.storage import full_name, settled, standalone_problems
 
@@ -87,7 +87,7 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
 
 def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     """Removes a network, or a volume with its data. Raises Refused: NOT_FOUND, or NOT_POSSIBLE while it is in use."""
-    parts = _parts(nameable(draft.store), asked)
+    parts = _parts(caller_view(draft.store), asked)
     part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
     if part is None:
         owner = next(

@@ -16,7 +16,7 @@ from daemon.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 from spec.volumes.storage import Can, full_name
 
@@ -75,7 +75,7 @@ def volume_to_fill(
         volume = objects.Volume(
             meta=meta, app=target.app, storage=storage_of(template or volume), backup=policy_of(template or volume)
         )
-    elif before.meta.id not in nameable(store).table(objects.Volume):
+    elif before.meta.id not in caller_view(store).table(objects.Volume):
         raise Refused(f"there is no volume {full_name(before)!r}", Kind.NOT_FOUND)
     else:
         volume.CopyFrom(before)

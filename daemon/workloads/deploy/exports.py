@@ -10,7 +10,7 @@ from net.model import GATEWAY_PORT
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
@@ -22,7 +22,7 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
         commands = [f"  {ask.command(each)}" for each in lacking]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
-    services = whole(store).table(objects.Service)
+    services = unfiltered(store).table(objects.Service)
     count = len(names) + sum((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(has_export))
     if names and count > EXPORTS_MAX:
         raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)

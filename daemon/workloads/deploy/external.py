@@ -11,7 +11,7 @@ from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.words import names_text
 
 NAMES_SHOWN_MAX = 10
@@ -74,7 +74,7 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
     """Raises Refused, listing the missing networks and volumes and the commands that create them."""
     problems, commands = [], []
     for what, kind, asked in kinds:
-        present, known = (_called(each.table(kind), tenant) for each in (store, nameable(store)))
+        present, known = (_called(each.table(kind), tenant) for each in (store, caller_view(store)))
         missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
         if not missing:
             continue

@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.addresses import is_in, pools_of
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 
 
@@ -24,7 +24,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
-    of_cluster = {each.ip for each in whole(store).table(ClusterAddress)}
+    of_cluster = {each.ip for each in unfiltered(store).table(ClusterAddress)}
     for text, name in wanted.items():
         if refusal := floating_refusal(store, text):
             raise Refused(f"service {name}: {refusal}")

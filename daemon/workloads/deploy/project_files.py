@@ -7,7 +7,7 @@ from daemon.state.images import app_scopes, image_of_digest, project_file_digest
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from raft.view import nameable
+from raft.view import caller_view
 from spec.app import DEFAULT_TENANT
 
 
@@ -19,6 +19,6 @@ def check_held(store: Store, app: control.AppSpec) -> None:
     for name in sorted(app.services):
         for mount in app.services[name].container.mounts:
             digest = mount.shipped.digest
-            if digest and image_of_digest(store if digest in mounted else nameable(store), scopes, digest) is None:
+            if digest and image_of_digest(store if digest in mounted else caller_view(store), scopes, digest) is None:
                 source = mount.shipped.source
                 raise Refused(f"service {name}: the cluster does not have {source}: deploy again", Kind.NOT_FOUND)

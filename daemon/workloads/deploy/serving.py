@@ -13,7 +13,7 @@ from proto.faults_pb2 import CheckServingReply, PlannerFault
 from proto.http_pb2 import Certificate
 from proto.rules.faults import fault_message
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import INGRESS_LABEL
 from spec.words import names_text
@@ -44,7 +44,7 @@ def missing_certificates(store: Store, services: Iterable[objects.Service]) -> I
     """Yields each host name that has no certificate yet, with its issuer."""
     for route in (route for service in services for route in service.spec.http.routes if route.tls.issuer):
         for host in route.hosts:
-            if not (whole(store).table(Certificate).unique("name", host) or Certificate()).chain_pem:
+            if not (unfiltered(store).table(Certificate).unique("name", host) or Certificate()).chain_pem:
                 yield host, route.tls.issuer
 
 
@@ -72,7 +72,7 @@ def _check_hosts(
     store: Store, services: Sequence[objects.Service], confirmed: Collection[str], reply: CheckServingReply
 ) -> None:
     routed = any(map(has_routes, services))
-    up = [node for node in whole(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
+    up = [node for node in unfiltered(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
     able = [node for node in up if serves_ingress(node) or not routed]
     broken = [node for node in able if routed and proxy_fails(node) and node.meta.id in confirmed]
     lagging = [node.meta.name for node in up if node.meta.id not in confirmed]

@@ -10,7 +10,7 @@ from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.rules.levels import ACCESS_LEVEL
-from raft.view import whole
+from raft.view import unfiltered
 from runtime.images.names import with_digest
 
 
@@ -18,7 +18,7 @@ def adopt_images(draft: Draft, tenant: str) -> None:
     """Copies the images that the tenant's services name, and those that its services, revisions and tasks use.
     Registry logins are not copied, because they give access to more than the tenant has used."""
     store = draft.store
-    store, scope = whole(store), ImageScope(tenant)
+    store, scope = unfiltered(store), ImageScope(tenant)
     copies: dict[str, objects.Image] = {}
     for service in store.table(objects.Service):
         for name in image_names(service.spec.container) if tenant_of(service) == tenant else ():

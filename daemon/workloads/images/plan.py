@@ -27,7 +27,7 @@ from proto.formats import shipped_files
 from proto.formats.shipped_files import is_project_files
 from proto.rules.levels import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
-from raft.view import nameable, whole
+from raft.view import caller_view, unfiltered
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from runtime.model import LoadedImage
@@ -95,7 +95,7 @@ class _Naming:
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
             self._draft.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
-            if importer.limited and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
+            if importer.untrusted and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
                 scopes = (ImageScope(importer.tenant),)
         else:
             check_origin(self._store, importer.tenant, f"image {content.meta.name}", origin_of(content))
@@ -111,7 +111,7 @@ class _Naming:
             named = key in self._given or not _names_of(self._store, image) <= self._displaced.keys()
             if key in in_use and not named:
                 self._put(scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False)
-        if self._importer.limited and self._created:
+        if self._importer.untrusted and self._created:
             owner = self._importer.owner
             if self._created + sum(tenant_of(each) == owner for each in self._store.table(objects.Image)) > NAMES_MAX:
                 raise Refused(
@@ -220,7 +220,7 @@ def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
 
 def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest) -> objects.Image:
     """Tags an image and returns it under the new name. Raises Refused."""
-    image = one_matching(nameable(draft.store).table(objects.Image), request.image)
+    image = one_matching(caller_view(draft.store).table(objects.Image), request.image)
     try:
         name = normalise_reference(request.name)
     except InvalidRequest as error:
@@ -233,12 +233,12 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
-    found = matching(nameable(store).table(objects.Image), request.image)
+    found = matching(caller_view(store).table(objects.Image), request.image)
     removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
     going = {image.meta.id for image in removed}
     for image in removed:
-        if not request.force and _names_of(store, image) <= going and users_of(whole(store), image):
-            users = ", ".join(users_of(nameable(store), image)) or "services of another app or tenant"
+        if not request.force and _names_of(store, image) <= going and users_of(unfiltered(store), image):
+            users = ", ".join(users_of(caller_view(store), image)) or "services of another app or tenant"
             raise Refused(
                 f"image {image.meta.name} is used by {users}; remove these first, or use --force", Kind.NOT_POSSIBLE
             )

@@ -201,7 +201,7 @@ class ImagePulls:
     async def _proof(self, importer: Importer) -> Proof | None:
         """Returns which local layers the importer may reuse; None means all, for an admin's pull into the shared
         images."""
-        if not importer.limited and importer.scopes == (SHARED,):
+        if not importer.untrusted and importer.scopes == (SHARED,):
             return None
         store = self._context.store
         scopes = {each for scope in importer.scopes for each in importer.lookup(store, scope)}
@@ -213,7 +213,7 @@ class ImagePulls:
         return Proof(await self._images.claims(own), self.intake.folder)
 
     def _may_connect(self, importer: Importer) -> MayConnect | None:
-        return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.limited else None
+        return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.untrusted else None
 
     async def _digest_now(self, puller: Puller, source: Source, parts: ImageName) -> str:
         try:

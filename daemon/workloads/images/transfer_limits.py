@@ -47,7 +47,7 @@ class TransferLimiter:
     async def turn(self, lane: Lane, importer: Importer) -> AsyncIterator[Reservation]:
         """Waits for a free slot, behind the tenant's own transfers only. Raises Refused."""
         await trio.to_thread.run_sync(lambda: self.folder.mkdir(parents=True, exist_ok=True))
-        key = (lane, importer.owner, importer.limited)
+        key = (lane, importer.owner, importer.untrusted)
         turns = self._turns.setdefault(key, trio.Semaphore(lane.at_once_max))
         if turns.statistics().tasks_waiting >= WAITING_MAX:
             raise Refused(f"{WAITING_MAX} {lane.what} of images are waiting already; try again later", Kind.EXHAUSTED)
@@ -73,7 +73,7 @@ class TransferLimiter:
                 f"`fairway image prune`, or have an admin raise it with `fairway quota set {owner} --images SIZE`",
                 Kind.EXHAUSTED,
             )
-        if reservation.importer.limited and not self._room.has("", total_bytes, self.folder):
+        if reservation.importer.untrusted and not self._room.has("", total_bytes, self.folder):
             raise Refused("the leader's disk has no room for the image; ask an admin to free space", Kind.EXHAUSTED)
         self._reserved_bytes[owner] = total_bytes
         reservation.size_bytes = size_bytes

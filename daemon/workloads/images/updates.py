@@ -68,12 +68,12 @@ class ImageUpdates:
     def loop(self) -> Loop:
         return Loop("image updates", POLL_INTERVAL_S, self._work, wakes=changes_to("services"), settle_s=5)
 
-    async def check(self, services: Iterable[objects.Service], limited: bool) -> list[ImageUpdate]:
-        """Returns one result for each image. `limited` means that the caller is not an admin."""
+    async def check(self, services: Iterable[objects.Service], untrusted: bool) -> list[ImageUpdate]:
+        """Returns one result for each image. `untrusted` means that the caller is not an admin."""
         users: dict[_Running, list[str]] = {}
         for service in services:
             users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
-        found = await self._check_all(users, limited)
+        found = await self._check_all(users, untrusted)
         for running, names in users.items():
             found[running].services.extend(sorted(names))
         return [found[each] for each in sorted(found)]
@@ -87,20 +87,20 @@ class ImageUpdates:
             self._checked[each] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
         self.of_services = {service_id: self._checked[each][0] for service_id, each in wanted.items()}
 
-    async def _check_all(self, images: Iterable[_Running], limited: bool) -> dict[_Running, ImageUpdate]:
+    async def _check_all(self, images: Iterable[_Running], untrusted: bool) -> dict[_Running, ImageUpdate]:
         found = {each: ImageUpdate(image=each.image, tenant=each.tenant, running_digest=each.digest) for each in images}
         async with trio.open_nursery() as nursery:
             for running, update in found.items():
-                nursery.start_soon(self._check, running, limited, update)
+                nursery.start_soon(self._check, running, untrusted, update)
         return found
 
-    async def _check(self, running: _Running, limited: bool, update: ImageUpdate) -> None:
+    async def _check(self, running: _Running, untrusted: bool, update: ImageUpdate) -> None:
         tagged, at, _ = running.image.partition("@")
         if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
             return
         store, tenant = self._voter.store, running.tenant
-        importer = Importer(tenant, (tenant_scope(store, tenant),), limited or tenant in Strictness(store))
+        importer = Importer(tenant, (tenant_scope(store, tenant),), untrusted or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
         async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
             with trio.move_on_after(CHECK_S_MAX) as waiting:

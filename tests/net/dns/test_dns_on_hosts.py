@@ -200,7 +200,7 @@ def test_the_servers_of_other_hosts_stand_in(world: World) -> None:
 
 
 def test_the_rest_is_asked_upstream_once_and_kept(world: World, upstream: UpstreamServer) -> None:
-    with world.hosts[0].without_timer("net.dns.upstream", "NEXT_ATTEMPT_SECONDS"):
+    with world.hosts[0].without_timer("net.dns.forwarder", "NEXT_ATTEMPT_SECONDS"):
         for _ in range(3):
             assert exchange(world.tasks["web1"], "example.net") == (0, ["203.0.113.7"])
         assert exchange(world.tasks["web1"], "EXAMPLE.NET", tcp=True) == (0, ["203.0.113.7"])

@@ -10,8 +10,8 @@ import pytest
 from net.addresses import ipv6_of
 from net.desired_changes import DesiredIndex
 from net.dns.messages import TYPE_A, TYPE_SRV
+from net.dns.model import Outcome, Resolution
 from net.dns.names import NameIndex
-from net.dns.resolution import Outcome, Resolution
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector
 from tests.net.dns.zone import (

@@ -15,16 +15,16 @@ import pytest
 import trio
 
 from net.desired_changes import DesiredIndex
-from net.dns import exchange as dns_exchange
+from net.dns import client as dns_client
+from net.dns import forwarder as dns_forwarder
 from net.dns import limits as dns_limits
 from net.dns import messages as message
 from net.dns import tcp as dns_tcp
 from net.dns import udp as dns_udp
-from net.dns import upstream as dns_upstream
 from net.dns.answers import Answers
+from net.dns.forwarder import Upstream
 from net.dns.limits import MAKING_POINTS, POINTS_MAX
 from net.dns.server import NameServer
-from net.dns.upstream import Upstream
 from net.model import Counters, DesiredNetwork
 from tests.net.dns.fake_server import FIRST, FakeServer, Reply, addresses, code, free_port, silence
 from tests.net.dns.zone import CROWDED, DESIRED
@@ -40,7 +40,7 @@ class Served:
         self.upstream_server = FakeServer(reply)
         self._answers, self._index = Answers(), DesiredIndex()
         self._upstream = Upstream(self.counters, [FIRST])
-        self.server = NameServer(self._answers, self._upstream, self.counters, dns_exchange.PORT)
+        self.server = NameServer(self._answers, self._upstream, self.counters, dns_client.PORT)
         self.advance(DESIRED)
 
     def advance(self, desired: DesiredNetwork) -> None:
@@ -48,7 +48,7 @@ class Served:
 
     async def run(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._upstream.run)
-        await nursery.start(self.upstream_server.serve, FIRST, dns_exchange.PORT)
+        await nursery.start(self.upstream_server.serve, FIRST, dns_client.PORT)
         nursery.start_soon(self.server.serve, ADDRESS)
         while await trio.to_thread.run_sync(_silent):
             await trio.sleep(0.01)
@@ -74,10 +74,10 @@ async def serving(reply: Reply = silence) -> AsyncIterator[Served]:
 def settings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Free ports, and nothing that is given up or asked again on a busy machine."""
     port = free_port(ADDRESS, FIRST)
-    monkeypatch.setattr(dns_exchange, "PORT", port)
+    monkeypatch.setattr(dns_client, "PORT", port)
     monkeypatch.setattr(dns_tcp, "IDLE_SECONDS_MAX", LONG_SECONDS)
     for name in ("NEXT_ATTEMPT_SECONDS", "QUESTION_SECONDS_MAX", "STALE_AFTER_SECONDS"):
-        monkeypatch.setattr(dns_upstream, name, LONG_SECONDS)
+        monkeypatch.setattr(dns_forwarder, name, LONG_SECONDS)
 
 
 def run(body: Callable[[], Awaitable[None]]) -> None:
@@ -93,7 +93,7 @@ def ask_many(queries: list[bytes], source: str = ASKER, seconds: float = LONG_SE
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asker:
         asker.bind((source, 0))
         asker.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-        asker.connect((ADDRESS, dns_exchange.PORT))
+        asker.connect((ADDRESS, dns_client.PORT))
         for query in queries:
             asker.send(query)
         found: dict[int, bytes] = {}
@@ -269,7 +269,7 @@ def framed(data: bytes) -> bytes:
 
 
 async def connect() -> trio.SocketStream:
-    return await trio.open_tcp_stream(ADDRESS, dns_exchange.PORT)
+    return await trio.open_tcp_stream(ADDRESS, dns_client.PORT)
 
 
 async def read_framed(stream: trio.SocketStream, count: int) -> list[bytes]:

@@ -10,8 +10,8 @@ import pytest
 from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.desired_changes import DesiredIndex
 from net.dns.messages import TYPE_A, TYPE_PTR, TYPE_SRV
+from net.dns.model import Outcome
 from net.dns.names import NameIndex
-from net.dns.resolution import Outcome
 from net.model import Endpoint, Frontend, LocalTask, NetworkInfo
 from net.policy import Peer, Policy, PolicyRule, Selector
 from tests.net.dns.zone import CONFIG_6, DESIRED, HOST, PORTS

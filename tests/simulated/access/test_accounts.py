@@ -20,7 +20,7 @@ from daemon.access import accounts as planners
 from daemon.access.rights import rights_of
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
-from daemon.node.join_port.limits import JoinLimits
+from daemon.node.join_port.limits import JoinPortLimits
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest
 from proto.accounts_pb2 import Account, Revocation
 from proto.contexts_pb2 import GetContextRequest
@@ -291,7 +291,7 @@ def test_hosts_without_a_vote_pass_an_account_on(make_cluster: Callable[..., Clu
 
 def test_strangers_at_the_join_port_keep_nobody_out(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=3, workers=2)
-    leader, relay, limits = cluster.wait_leader(), cluster.followers()[0], JoinLimits()
+    leader, relay, limits = cluster.wait_leader(), cluster.followers()[0], JoinPortLimits()
     token = create_token(cluster, "ci", "--role", "viewer")
     join_token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
     parts = join_token.split("-")

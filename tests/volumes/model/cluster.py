@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from daemon.agent.volumes import agent as keeper
-from daemon.agent.volumes import presence, primary, replication, role
+from daemon.agent.volumes import data_guard, primary, replication, role
 from daemon.leader.distribution.host_state import HostStates
 from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
@@ -48,7 +48,7 @@ LEASE_MS = 3_600_000
 _QUICK = {
     role: "RETRY_S",
     keeper: "RETRY_S",
-    presence: "RETRY_S SEARCH_S",
+    data_guard: "RETRY_S SEARCH_S",
     primary: "POLL_INTERVAL_S",
     replication: "BACK_OFF_S",
 }

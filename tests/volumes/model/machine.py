@@ -15,11 +15,11 @@ from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import Need, Observer
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.agent import HostVolumes
+from daemon.agent.volumes.data_guard import DataGuard
 from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.lease_renewal import RenewalThread
 from daemon.agent.volumes.leases import LeasePlan
-from daemon.agent.volumes.presence import Presence
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import VolumeHost
@@ -113,16 +113,16 @@ class Machine:
         host.promises = Promises(-math.inf)
         keeper = HostVolumes(host, lambda: None, RenewalThread())
         self.renewer = keeper.renewer = _Renewer(holds)
-        self._presence, remover = (
-            Presence(host, self._plain, keeper.open),
+        self._data_guard, remover = (
+            DataGuard(host, self._plain, keeper.open),
             VolumeRemover(self._plain, self.view, self.reports),
         )
-        self.serving = VolumeServing(host, self._presence)
+        self.serving = VolumeServing(host, self._data_guard)
         self.imports = VolumeImports(self._plain, self.view, self.serving)
-        self._followers = keeper.changed, self._presence.changed, remover.changed, self._changed.set
+        self._followers = keeper.changed, self._data_guard.changed, remover.changed, self._changed.set
         try:
             async with trio.open_nursery() as self.nursery:
-                for loop in (keeper.run, self._presence.run, remover.run):
+                for loop in (keeper.run, self._data_guard.run, remover.run):
                     self.nursery.start_soon(loop)
                 self.on = True
                 task_status.started()
@@ -158,7 +158,7 @@ class Machine:
                 for volume in self.view.volumes:
                     if (volume.app, volume.meta.name) == (task.app, name):
                         waits = lambda words: tell(objects.TASK_STATE_PREPARING, words)  # noqa: E731
-                        self.open[task_id] = (await self._presence.open(task_id, volume, waits)).path
+                        self.open[task_id] = (await self._data_guard.open(task_id, volume, waits)).path
                         tell(objects.TASK_STATE_RUNNING)
                         await trio.sleep_forever()
                 raise StorageFailure(f"volume {name} is not on this host")

@@ -21,7 +21,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, ended, gone, resumable, wanted
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Task, Tenant
 from raft.store import Table
-from raft.view import whole
+from raft.view import unfiltered
 
 Taken = tuple[int, int, int, int]  # see `Hosts.take`
 
@@ -112,7 +112,7 @@ class Census:
     def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
         self._nodes = nodes
-        self._store = whole(draft.store)
+        self._store = unfiltered(draft.store)
         self._table = self._store.table(Task)
         self._changed = draft.changed(Task)
         self._counted: set[str] = set()  # ids of the tasks that the scheduler has counted

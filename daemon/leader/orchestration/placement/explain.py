@@ -23,7 +23,7 @@ from daemon.state.tasks import age_key, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.words import duration_text, names_text
 
 PENDING_EXAMINED_MAX = 50  # tasks per request; the rest are only counted
@@ -33,7 +33,7 @@ HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first
 def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
     """Explains one task, or all wanted tasks of a service, merging equal answers. Raises Refused if there is none."""
     found = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
-    store = whole(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
+    store = unfiltered(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
     found = [store.get(objects.Task, task.meta.id) or task for task in found]
     found.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
     nodes = store.table(objects.Node).by_id()

@@ -12,7 +12,7 @@ from daemon.state.pending_reasons import Obstacles
 from daemon.state.tasks import age_key, pending
 from proto.objects_pb2 import Task
 from raft.derived import SortedRows
-from raft.view import whole
+from raft.view import unfiltered
 
 
 class PendingTask(NamedTuple):
@@ -52,7 +52,7 @@ class Queue:
 
     def __init__(self, draft: Draft, precedences: Precedences, is_known: Callable[[str], object]) -> None:
         self._draft, self._precedences = draft, precedences
-        self._stored = whole(draft.store).table(Task).derived(PendingIndex).by_service
+        self._stored = unfiltered(draft.store).table(Task).derived(PendingIndex).by_service
         self._changed = draft.changed(Task)
         self._new: dict[str, list[PendingTask]] = {}
         for task in self._changed.values():

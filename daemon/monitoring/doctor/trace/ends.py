@@ -18,7 +18,7 @@ from proto import objects_pb2 as objects
 from proto.rules.addresses import parse_address, parse_network
 from proto.rules.paths import Path, path_between
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 BACKENDS_MAX = 4  # are traced; the rest behave alike
 SERVICE, TASK, HOST, OUTSIDE, UNASSIGNED, NAME = "service", "task", "host", "outside", "nobody", "name"
@@ -165,7 +165,7 @@ def _service(store: Store, service: objects.Service, name: str, port: int, proto
     networks = [
         network.meta.id
         for each in service.spec.networks
-        if (network := network_of(whole(store), service.meta.tenant, service.app, service.spec, each)) is not None
+        if (network := network_of(unfiltered(store), service.meta.tenant, service.app, service.spec, each)) is not None
     ]
     return Target(
         SERVICE,

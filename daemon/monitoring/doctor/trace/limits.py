@@ -11,7 +11,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import isolated_tenants
 from proto.doctor_pb2 import PathObservation
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 _NEEDS_CLUSTER = "needs a grant for the whole cluster; `fairway net policy test` checks it without sending packets"
 
@@ -28,7 +28,7 @@ def checked_target(store: Store, source: Source, target: Target, sees_hosts: boo
         raise Refused(f"a trace to a host or an external address {_NEEDS_CLUSTER}", Kind.DENIED)
     if target.kind == UNASSIGNED:
         address = target.addresses[0]
-        if not sees_hosts or find_target(whole(store), address, source, 0, target.protocol).kind != UNASSIGNED:
+        if not sees_hosts or find_target(unfiltered(store), address, source, 0, target.protocol).kind != UNASSIGNED:
             raise hidden_address(address)
     if source.task is None and target.service is not None and target.service.meta.tenant in isolated_tenants(store):
         return replace(target, name="")  # hosts do not know it by the name that was typed

@@ -60,11 +60,11 @@ class _Network(client.ClientNetwork):
                 return super().post(url, _Replacement(**dict(body), replaces=self.replaces), **kwargs)
             except errors.Error:
                 # Servers refuse a predecessor as alreadyReplaced, conflict, malformed, unauthorized or serverInternal.
-                if self.is_limited():
+                if self.is_rate_limited():
                     raise
         return super().post(url, body, **kwargs)
 
-    def is_limited(self) -> bool:
+    def is_rate_limited(self) -> bool:
         return self.last is not None and self.last.status_code in (429, 503)
 
     def wait_ms(self) -> int:
@@ -133,7 +133,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
         try:
             register(only_return_existing=True)
         except messages.Error:
-            if network.is_limited():
+            if network.is_rate_limited():
                 raise
         return network.account is not None
 
@@ -154,7 +154,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
                 "--eab-hmac-key",
                 Kind.NOT_POSSIBLE,
             ) from error
-        if network.is_limited() or not is_known():  # a concurrent order may just have created the account
+        if network.is_rate_limited() or not is_known():  # a concurrent order may just have created the account
             raise
 
 

@@ -110,7 +110,7 @@ def guard(store: Store, tenant: str, url: str, address: str) -> str:
     """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError."""
     if isolated_tenant(store, tenant) is None:
         return address_guards.refusal(store, url, address)
-    return address_guards.confined_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
+    return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
 
 
 async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:

@@ -9,14 +9,14 @@ from daemon.access.revocations import revocation_key
 from daemon.node.identity.authority import cluster_of
 from proto import accounts_api_pb2 as api
 from proto.process import clock
-from raft.view import whole
+from raft.view import unfiltered
 
 
 class ControlAccounts:
     """Runs on the leader."""
 
     async def create_account(self, request: api.CreateAccountRequest, call: Call) -> api.CreateAccountReply:
-        key = revocation_key(whole(call.store), call.identity)
+        key = revocation_key(unfiltered(call.store), call.identity)
         return await call.commit(lambda draft: accounts.plan_create(draft, request, call.actor, key))
 
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
@@ -30,11 +30,11 @@ class ControlAccounts:
         return await call.commit(lambda draft: accounts.plan_change_grant(draft, request))
 
     async def revoke_account(self, request: api.RevokeAccountRequest, call: Call) -> api.AccountReply:
-        key = revocation_key(whole(call.store), call.identity)
+        key = revocation_key(unfiltered(call.store), call.identity)
         return await call.commit(lambda draft: accounts.plan_revoke(draft, request, call.actor, key))
 
     async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:
-        cluster, rights = cluster_of(whole(await call.current_store())), call.access.rights
+        cluster, rights = cluster_of(unfiltered(await call.current_store())), call.access.rights
         return api.GetCallerReply(
             actor=rights.actor,
             grants=rights.grants,
@@ -44,4 +44,4 @@ class ControlAccounts:
         )
 
     async def check_access(self, request: api.CheckAccessRequest, call: Call) -> api.CheckAccessReply:
-        return check_access(whole(await call.current_store()), call.access.rights, request)
+        return check_access(unfiltered(await call.current_store()), call.access.rights, request)

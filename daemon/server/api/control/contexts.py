@@ -26,7 +26,7 @@ from daemon.node.identity.keys import PublicKey, requested_key, require_p256
 from proto import contexts_pb2 as contexts
 from proto.process import clock
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 CATCH_UP_S_MAX = 1.0  # every command waits for GetContext
 NODE_NAME_CHARACTERS_MAX = 253
@@ -37,7 +37,7 @@ class ControlContexts:
     async def get_context(self, request: contexts.GetContextRequest, call: Call) -> contexts.GetContextReply:
         if call.leader() is None:
             return contexts.GetContextReply()
-        store, peer, now_unix_ms = whole(call.store), call.caller.peer, clock.unix_ms()
+        store, peer, now_unix_ms = unfiltered(call.store), call.caller.peer, clock.unix_ms()
         reply = contexts.GetContextReply(
             has_leader=True, voter_addresses=voter_addresses(store), join_port=call.config.join.port
         )
@@ -68,7 +68,7 @@ class ControlContexts:
             key = requested_key(request.request_pem)
         except ValueError as error:
             raise Refused(f"cannot renew the certificate: {error}") from error
-        store = whole(await call.current_store())
+        store = unfiltered(await call.current_store())
         cluster, now_unix_ms = cluster_of(store), clock.unix_ms()
         if is_replacing_ca(cluster) and not _is_known(store, peer, key):  # the caller's certificate may be forged
             raise Refused("while the CA is being replaced, only keys on record get a certificate", Kind.NOT_POSSIBLE)

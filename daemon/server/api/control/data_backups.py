@@ -33,7 +33,7 @@ from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.schema import without_secrets
-from raft.view import whole
+from raft.view import unfiltered
 from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
 from spec.volumes.storage import full_name
 from spec.words import names_text
@@ -75,11 +75,11 @@ class ControlDataBackups:
             hosts, initialised = await targets.prepare(self._open, request.access, kept)
         target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
         self._controller.target_maintenance.note_changed(request.name, initialised)
-        warnings = [*targets.tenant_access_warnings(whole(call.store), target), *await _host_warnings(call, hosts)]
+        warnings = [*targets.tenant_access_warnings(unfiltered(call.store), target), *await _host_warnings(call, hosts)]
         if initialised:
-            warnings.extend(targets.empty_warnings(whole(call.store), target))
-        warnings.extend(targets.same_repository_warnings(whole(call.store), target))
-        granted = (each for each in whole(call.store).table(Tenant) if each.meta.name in request.tenants)
+            warnings.extend(targets.empty_warnings(unfiltered(call.store), target))
+        warnings.extend(targets.same_repository_warnings(unfiltered(call.store), target))
+        granted = (each for each in unfiltered(call.store).table(Tenant) if each.meta.name in request.tenants)
         warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
 
@@ -95,7 +95,7 @@ class ControlDataBackups:
                 await store.changed(store.revision)
         why = target.status.failure or target.retention_problem or "that takes a while"
         kept = f"the old password works until the state is backed up and its keys are removed: {why}"
-        warnings = [kept] * bool(target.old_key_ids) + targets.same_repository_warnings(whole(store), target)
+        warnings = [kept] * bool(target.old_key_ids) + targets.same_repository_warnings(unfiltered(store), target)
         return messages.SetBackupTargetReply(target=without_secrets(target), warnings=warnings)
 
     async def list_backup_targets(
@@ -199,7 +199,7 @@ class ControlDataBackups:
                     raise
                 reply.problems.append(refused.message)
         if not request.volume:  # a change affects an isolated tenant only if it names it
-            waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(whole(call.store))}
+            waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(unfiltered(call.store))}
             reply.problems.extend(
                 f"volumes of tenant {each} wait too; run `fairway volume restore --all --tenant {each}`"
                 for each in sorted(waiting & call.access.hidden)
@@ -287,7 +287,7 @@ def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
 def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
     """Returns the named target, or else the one the volume is backed up to, or else the only one."""
     name = named or volume.backup.target or volume.backup_status.good.snapshot.target
-    if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
+    if not name and len(known := [*unfiltered(call.store).table(BackupTarget)]) == 1:
         with contextlib.suppress(Refused):
             return find_target(call.store, known[0].meta.name, tenant_of(volume))
     if not name:

@@ -53,7 +53,7 @@ class ControlImageUpdates:
         ]
         if request.app and not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
-        for update in await self._updates.check(services, importer_of(call.access).limited):
+        for update in await self._updates.check(services, importer_of(call.access).untrusted):
             await send(update)
 
 

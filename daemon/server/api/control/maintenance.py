@@ -22,7 +22,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.schema import without_secrets
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from spec.maintenance.runs import run_problems, schedule_problems
 
 
@@ -58,7 +58,7 @@ class ControlMaintenance:
         from daemon.operations.maintenance.forecast import Forecast, Forecaster  # loads NumPy, which only leaders need
 
         store = Store()  # a copy: the leader goes on working between hosts
-        store.take_over(whole(call.store).tables(), (), call.store.revision)
+        store.take_over(unfiltered(call.store).tables(), (), call.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), voter_health(call.member.status())
         found, cut_off = [], disconnected_hosts(store)

@@ -25,7 +25,7 @@ from proto.rules.metadata import EXPIRED, REVOKED
 from proto.rules.roles import Verb
 from raft.schema import without_secrets
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 CONFIRM_S_MAX = 12.0  # until the inviting region has answered
 CALL_BACK_S_MAX = 6.0  # until it has reached this one
@@ -102,7 +102,7 @@ class ControlRegions:
         return await self._remove(request.name, call)
 
     async def _remove(self, name: str, call: Call) -> api.RegionReply:
-        key = revocation_key(whole(call.store), call.identity)
+        key = revocation_key(unfiltered(call.store), call.identity)
 
         def plan(draft: Draft) -> api.RegionReply:
             region = pairing.find_region(draft.store, name)
@@ -113,7 +113,7 @@ class ControlRegions:
         return await call.commit(plan)
 
     async def list_regions(self, _request: api.ListRegionsRequest, call: Call) -> api.ListRegionsReply:
-        store, rights = whole(await call.current_store()), call.access.rights
+        store, rights = unfiltered(await call.current_store()), call.access.rights
         cluster = cluster_of(store)
         reply = api.ListRegionsReply(name=cluster.region, cluster_id=cluster.meta.id, now_unix_ms=clock.unix_ms())
         for region in sorted(store.table(Region), key=lambda each: each.meta.name):
@@ -124,7 +124,9 @@ class ControlRegions:
 
     async def exchange_reports(self, request: api.ExchangeReportsRequest, call: Call) -> api.ExchangeReportsReply:
         peer = call.caller.peer
-        account = whole(call.store).get(Account, peer.name) if peer is not None and call.caller.has_account else None
+        account = (
+            unfiltered(call.store).get(Account, peer.name) if peer is not None and call.caller.has_account else None
+        )
         if account is None or account.kind != Account.KIND_REGION:
             raise Refused("this call is for the leaders of other regions", Kind.NOT_POSSIBLE)
         return await self._exchange.answer(account.meta.id, request)

@@ -12,7 +12,7 @@ from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, StartRotationReply, StartRotationRequest
-from raft.view import whole
+from raft.view import unfiltered
 
 
 class ControlRotation:
@@ -27,13 +27,13 @@ class ControlRotation:
         await call.current_store()
 
         def plan(draft: Draft) -> StartRotationReply:
-            draft.store = whole(draft.store)
+            draft.store = unfiltered(draft.store)
             return plan_start(draft, call.identity, request, operator)
 
         return await call.commit(plan)
 
     async def get_rotation(self, request: GetRotationRequest, call: Call) -> GetRotationReply:
-        store, now_unix_ms = whole(await call.current_store()), clock.unix_ms()
+        store, now_unix_ms = unfiltered(await call.current_store()), clock.unix_ms()
         rotation = cluster_of(store).rotation
         reply = GetRotationReply(
             rotation=rotation,

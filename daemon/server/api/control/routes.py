@@ -78,4 +78,4 @@ class ControlRoutes:
 
 
 def _names(call: Call) -> RouteNames:
-    return RouteNames(call.store, call.tenant if call.access.confined else "")
+    return RouteNames(call.store, call.tenant if call.access.tenant_scoped else "")

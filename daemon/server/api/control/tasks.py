@@ -27,7 +27,7 @@ from proto.faults_pb2 import PlannerFault
 from proto.process import clock
 from proto.rules.task_listings import changes_between
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 from raft.watch import Change
 
 WATCH_INTERVAL_S_MIN = 0.1
@@ -53,7 +53,7 @@ class ControlTasks:
         if request.limit or request.after:
             raise Refused("a watch has no pages: leave out `limit` and `after`")
         before: control.ListTasksReply | None = None
-        async with whole(store).watch() as batches:
+        async with unfiltered(store).watch() as batches:
             while True:
                 batches.take()
                 revision = store.revision

@@ -21,7 +21,7 @@ from proto import objects_pb2 as objects
 from proto.faults_pb2 import PlannerFault
 from proto.rules.task_listings import task_order
 from raft.store import Store
-from raft.view import whole
+from raft.view import unfiltered
 
 M = TypeVar("M")
 
@@ -166,7 +166,9 @@ def _candidates(
     if request.service:
         return [task for service in services for task in table.by("service", service.meta.id)]
     if request.app:  # also those that have outlasted their service
-        keys = [key for key in whole(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app]
+        keys = [
+            key for key in unfiltered(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app
+        ]
         return [task for key in keys for task in table.by("app", key)]
     return table.after(_id, request.after) if is_paged(request) else table
 

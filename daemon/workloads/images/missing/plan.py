@@ -44,7 +44,7 @@ def wanted_images(store: Store) -> dict[Importer, list[str]]:
     wanted: dict[Importer, set[str]] = {}
     for app, names in by_app.items():
         scope = app if app in granted else tenant_scope(store, app.tenant)
-        wanted.setdefault(Importer(app.tenant, (scope,), limited=app.tenant in strict), set()).update(names)
+        wanted.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict), set()).update(names)
     return {importer: sorted(names) for importer, names in wanted.items()}
 
 

@@ -21,7 +21,9 @@ from tests.simulated.access.accounts import grant
 
 ROOT = Path(daemon.__file__).parent
 HANDLERS = [*sorted((ROOT / "server/api/control").glob("*.py")), ROOT / "operations/chaos/controller.py"]
-PAST_THE_CALL = re.compile(r".*\.(member\.store|writer|whole|rights|is_admin|grants|change_own_account)|whole")
+PAST_THE_CALL = re.compile(
+    r".*\.(member\.store|writer|unfiltered|rights|is_admin|grants|change_own_account)|unfiltered"
+)
 EXCEPTIONS = {
     "accounts.py": "tells callers of their own account and rights",
     "contexts.py": "renews the caller's own certificate",
@@ -40,14 +42,14 @@ EXCEPTIONS = {
 }
 ALLOWED = {
     "cluster.py": {"leading.writer"},
-    "maintenance.py": {"whole"},
-    "rotation.py": {"whole"},
+    "maintenance.py": {"unfiltered"},
+    "rotation.py": {"unfiltered"},
     "alerts.py": {"call.leading().writer"},
-    "data_backups.py": {"whole", "call.access.rights", "call.access.rights.is_admin"},
+    "data_backups.py": {"unfiltered", "call.access.rights", "call.access.rights.is_admin"},
     "history.py": {"call.access.rights"},
     "summaries.py": {"call.access_now().rights"},
-    "tasks.py": {"whole"},
-    "views.py": {"whole"},
+    "tasks.py": {"unfiltered"},
+    "views.py": {"unfiltered"},
     "volumes.py": {"call.access.rights", "call.access.rights.is_admin"},
     "webhooks.py": {"call.access.rights", "call.access.rights.is_admin"},
 }

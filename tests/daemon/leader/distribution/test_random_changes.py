@@ -152,7 +152,7 @@ async def check_views(fleet: Fleet) -> None:
     anew = Distribution(fleet.model.store)
     for node_id, host in fleet.hosts.items():
         view = HostView()
-        view.apply(HostState.FromString(anew.whole(node_id, {})))
+        view.apply(HostState.FromString(anew.complete_state(node_id, {})))
         assert known(host.view) == known(view)
         assert needed(fleet.model, fleet.model.store.get(objects.Node, node_id)) <= {e.task_id for e in host.endpoints}
         assert all(host.may_stop(task) for task in host.view.tasks if host.view.withdrawn_at(task.meta.id))

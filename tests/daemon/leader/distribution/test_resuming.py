@@ -37,7 +37,7 @@ def site(*apps: str) -> ClusterModel:
 
 def resume(view: HostView, model: ClusterModel) -> HostState:
     """With a leader that has just taken office."""
-    state = HostState.FromString(Distribution(model.store).whole(HOST, view.digests))
+    state = HostState.FromString(Distribution(model.store).complete_state(HOST, view.digests))
     view.apply(state)
     complete = HostView()
     complete.apply(HostStates(model.store).complete(HOST))

@@ -29,7 +29,7 @@ def told(model: ClusterModel, name: str) -> list[int]:
     distribution, service_id, found = Distribution(model.store), model.service(name).meta.id, []
     for number in range(1, len(model.store.table(objects.Node)) + 1):
         view = HostView()
-        view.apply(HostState.FromString(distribution.whole(f"node-host-{number}", {})))
+        view.apply(HostState.FromString(distribution.complete_state(f"node-host-{number}", {})))
         if any(item.endpoint.service_id == service_id for _, item in view.items_of("endpoint")):
             found.append(number)
     return found

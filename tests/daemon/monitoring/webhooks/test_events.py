@@ -24,7 +24,7 @@ from daemon.node.errors import Refused
 from daemon.server.api.control.objects import ControlObjects
 from daemon.server.api.inspect import inspect
 from daemon.state import address_guards
-from daemon.state.webhooks import confined_problem
+from daemon.state.webhooks import tenant_host_problem
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -139,13 +139,15 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
 
 def test_a_tenants_webhook_reaches_nothing_of_the_cluster(receiver: Receiver) -> None:
     model = ClusterModel(1)
-    answer = trio.run(post, receiver.url, b"{}", b"", partial(address_guards.confined_refusal, model.store))
+    answer = trio.run(post, receiver.url, b"{}", b"", partial(address_guards.tenant_refusal, model.store))
     assert "an address of the cluster itself" in answer.problem and not receiver.got
     (node,), (cluster,) = model.store.table(objects.Node), model.store.table(objects.Cluster)
     task, service = (pool.partition("/")[0] for pool in (cluster.network.host_pool, cluster.network.vip_pool))
     for host in ("127.1", "::1", "app.localhost", "169.254.7.7", node.address, f"::ffff:{node.address}", task, service):
-        assert confined_problem(model.store, host), host
-    assert not confined_problem(model.store, "203.0.113.200") and not confined_problem(model.store, "chat.example.com")
+        assert tenant_host_problem(model.store, host), host
+    assert not tenant_host_problem(model.store, "203.0.113.200") and not tenant_host_problem(
+        model.store, "chat.example.com"
+    )
 
 
 def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: Receiver) -> None:

@@ -148,7 +148,7 @@ def test_a_tenant_reads_nothing_from_a_private_server(monkeypatch: pytest.Monkey
         assert leader.deliver(webhook).said == "GET"
         webhook.confined = True
         assert "an address of the cluster itself" in leader.deliver(webhook).problem
-        monkeypatch.setattr("daemon.monitoring.webhooks.delivery.confined_refusal", lambda *_: "")
+        monkeypatch.setattr("daemon.monitoring.webhooks.delivery.tenant_refusal", lambda *_: "")
         answer = leader.deliver(webhook)
     assert (answer.status, answer.said) == ("status 200", "")
 

@@ -20,7 +20,7 @@ from daemon.node.identity.certificates import certificate_der, parse_peer
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem, new_private_key, requested_key
 from daemon.node.join_port.frames import REPLY_BYTES_MAX, receive_frame, send_frame
-from daemon.node.join_port.limits import AttemptLimiter, JoinLimits
+from daemon.node.join_port.limits import AttemptLimiter, JoinPortLimits
 from daemon.operations.join.client import join_cluster
 from daemon.operations.join.server import JoinServer, LeaderEndpoint
 from proto import control_pb2, host_pb2
@@ -43,7 +43,7 @@ def within_deadline(main: Callable[[], Awaitable[None]]) -> None:
 
 
 @asynccontextmanager
-async def join_port(cluster: SmallCluster, limits: JoinLimits | None = None, **options: Any) -> AsyncIterator[int]:
+async def join_port(cluster: SmallCluster, limits: JoinPortLimits | None = None, **options: Any) -> AsyncIterator[int]:
     """A leader's join port."""
     place = LeaderEndpoint(cluster.identity.node_id, ADDRESS, 1)
     server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets(), limits, **options)
@@ -256,7 +256,7 @@ def test_garbage_oversize_frames_and_silent_clients_are_cut_off(tmp_path: Path) 
     cluster = SmallCluster(tmp_path / "first")
 
     async def main() -> None:
-        async with join_port(cluster) as port, join_port(cluster, JoinLimits(exchange_ms_max=300)) as hasty:
+        async with join_port(cluster) as port, join_port(cluster, JoinPortLimits(exchange_ms_max=300)) as hasty:
             raw = await trio.open_tcp_stream(ADDRESS, port)
             await raw.send_all(b"GET / HTTP/1.1\r\n\r\n" * 10)
             assert await is_closed(raw)
@@ -327,7 +327,7 @@ def test_a_client_that_stalls_after_the_handshake_is_cut_off(tmp_path: Path) -> 
         async with join_port(SmallCluster(tmp_path)) as port:
             slow = await secure_stream(port)
             await slow.send_all(b"\0\0")
-            clock.jump(JoinLimits().exchange_ms_max / 1000)
+            clock.jump(JoinPortLimits().exchange_ms_max / 1000)
             clock.rate = 1
             with trio.fail_after(DEADLINE_S):
                 assert await is_closed(slow)
@@ -340,7 +340,7 @@ def test_connections_at_once_are_bounded(tmp_path: Path) -> None:
     cluster = SmallCluster(tmp_path / "first")
 
     async def main() -> None:
-        async with join_port(cluster, JoinLimits(connections_per_address_max=2)) as port:
+        async with join_port(cluster, JoinPortLimits(connections_per_address_max=2)) as port:
             held = [await secure_stream(port) for _ in range(2)]
             third = await trio.open_tcp_stream(ADDRESS, port)
             assert await is_closed(third)
@@ -359,7 +359,7 @@ def test_connections_at_once_are_bounded(tmp_path: Path) -> None:
 
 def test_guessing_is_slowed_down(tmp_path: Path) -> None:
     cluster = SmallCluster(tmp_path / "first")
-    limits = JoinLimits(wrong_tokens_max=2)
+    limits = JoinPortLimits(wrong_tokens_max=2)
 
     async def main() -> None:
         async with join_port(cluster, limits) as port:

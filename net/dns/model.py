@@ -1,4 +1,4 @@
-"""Who asks for a name, and what the name means to them: plain values."""
+"""Defines who asks for a name, and what the name resolves to for them."""
 
 from __future__ import annotations
 

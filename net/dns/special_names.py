@@ -1,4 +1,4 @@
-"""Names that mean something by themselves: reverse names of addresses, and those that no server may be asked for."""
+"""Recognises reverse names of addresses, and special-use names that are never forwarded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class ReverseName:
 
     first: ipaddress.IPv4Address | ipaddress.IPv6Address
     prefix_bits: int
-    whole: bool  # one address
+    is_address: bool  # one address, not a zone
 
     def within(self, pool: Pool) -> bool:
         return self.prefix_bits >= pool.prefixlen and self.first.version == pool.version and self.first in pool

@@ -12,15 +12,15 @@ import trio
 import trio.testing
 
 from net.desired_changes import DesiredIndex
-from net.dns import exchange as dns_exchange
+from net.dns import client as dns_client
+from net.dns import forwarder as dns_forwarder
 from net.dns import messages as message
 from net.dns import responses
-from net.dns import upstream as dns_upstream
 from net.dns.answers import Answers, Passed
 from net.dns.cache import FAILURE_SECONDS, KEPT_BYTES_MAX, RETRY_SECONDS, STALE_SECONDS_MAX, ResponseCache
-from net.dns.health import SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX, ServerHealth
+from net.dns.forwarder import Upstream
 from net.dns.messages import Query
-from net.dns.upstream import Upstream
+from net.dns.upstream_health import SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX, ServerHealth
 from net.model import Counters
 from proto.process import beat
 from tests.net.dns.fake_server import FIRST, SECOND, FakeServer, Reply, addresses, code, free_port, silence
@@ -73,8 +73,8 @@ def address_of(response: responses.Response) -> str:
 async def setting(first: Reply, second: Reply = silence) -> AsyncIterator[Setting]:
     made = Setting(first, second)
     async with trio.open_nursery() as nursery:
-        await nursery.start(made.first.serve, FIRST, dns_exchange.PORT)
-        await nursery.start(made.second.serve, SECOND, dns_exchange.PORT)
+        await nursery.start(made.first.serve, FIRST, dns_client.PORT)
+        await nursery.start(made.second.serve, SECOND, dns_client.PORT)
         await nursery.start(made.upstream.run)
         yield made
         nursery.cancel_scope.cancel()
@@ -82,10 +82,10 @@ async def setting(first: Reply, second: Reply = silence) -> AsyncIterator[Settin
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dns_exchange, "PORT", free_port(FIRST, SECOND))
-    monkeypatch.setattr(dns_upstream, "NEXT_ATTEMPT_SECONDS", 0.1)
-    monkeypatch.setattr(dns_upstream, "QUESTION_SECONDS_MAX", 0.6)
-    monkeypatch.setattr(dns_upstream, "STALE_AFTER_SECONDS", 0.3)
+    monkeypatch.setattr(dns_client, "PORT", free_port(FIRST, SECOND))
+    monkeypatch.setattr(dns_forwarder, "NEXT_ATTEMPT_SECONDS", 0.1)
+    monkeypatch.setattr(dns_forwarder, "QUESTION_SECONDS_MAX", 0.6)
+    monkeypatch.setattr(dns_forwarder, "STALE_AFTER_SECONDS", 0.3)
 
 
 def run(body: Callable[[], Awaitable[None]], clock: trio.abc.Clock | None = None) -> None:
@@ -289,7 +289,7 @@ def test_beyond_its_time_an_answer_serves_while_nobody_answers() -> None:
 
 def test_one_asker_cannot_take_all_questions(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body() -> None:
-        monkeypatch.setattr(dns_upstream, "QUESTIONS_PER_ASKER_MAX", 5)
+        monkeypatch.setattr(dns_forwarder, "QUESTIONS_PER_ASKER_MAX", 5)
         async with setting(silence) as there, trio.open_nursery() as nursery:
             for number in range(20):
                 nursery.start_soon(there.ask, f"name{number}.example.com", "10.112.1.11")
@@ -303,7 +303,7 @@ def test_one_asker_cannot_take_all_questions(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_the_tasks_of_an_isolated_tenant_count_as_one_asker(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body() -> None:
-        monkeypatch.setattr(dns_upstream, "QUESTIONS_PER_ASKER_MAX", 5)
+        monkeypatch.setattr(dns_forwarder, "QUESTIONS_PER_ASKER_MAX", 5)
         async with setting(silence) as there, trio.open_nursery() as nursery:
             for number in range(20):
                 passed = replace(question(f"name{number}.example.com"), isolated_tenant="red")

@@ -1,4 +1,4 @@
-"""Asks the servers of the host, or of a task's own choice, what is not ours to answer.
+"""Forwards queries for outside names to the host's name servers, or to those that a task has chosen.
 
 Askers that want the same share one question; a server that stays silent is joined by the next after a moment and
 avoided for a while; what nobody answers is answered by what is kept from before, where there is such.
@@ -21,10 +21,10 @@ from net.dns import messages as message
 from net.dns import responses
 from net.dns.answers import Passed
 from net.dns.cache import STALE_TTL_SECONDS, Key, ResponseCache
-from net.dns.exchange import exchange
-from net.dns.health import ServerHealth
+from net.dns.client import exchange
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
 from net.dns.responses import Response
+from net.dns.upstream_health import ServerHealth
 from net.model import Counters
 from proto.process import beat
 

@@ -1,4 +1,4 @@
-"""Which upstream server to ask first: in the order given, but those that were silent last. Pure."""
+"""Decides which upstream server to ask first: in the given order, with silent ones last. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One question to one server: by UDP from a port of its own, by TCP where that does not do."""
+"""Sends one query to one server: over UDP from a fresh port, or over TCP if UDP does not suffice."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import trio
 
 from net.dns import messages as message
 from net.dns import responses
-from net.dns.health import ServerHealth
 from net.dns.responses import MalformedMessage, Response
+from net.dns.upstream_health import ServerHealth
 
 log = logging.getLogger(__name__)
 

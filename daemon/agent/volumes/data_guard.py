@@ -32,7 +32,7 @@ STOPPED_POLL_S = 0.2
 SEARCH_S = 2.0  # while data are missing
 
 
-class Presence:
+class DataGuard:
     def __init__(
         self,
         host: VolumeHost,
