@@ -97,8 +97,8 @@ class ClusterHost:
             await parts.agent.stop_all()
             await parts.proxy.remove()
             await parts.network_agent.remove()
-            await tunnel.remove()
             nursery.cancel_scope.cancel()
+        await tunnel.remove()  # last, or what the loops still send to other sites would leave in the clear
         await unmount_all(parts.host_volumes.host.holds)
         return True
 

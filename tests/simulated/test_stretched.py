@@ -76,6 +76,15 @@ def test_a_host_finds_voters_that_it_has_never_heard_of(empty: Cluster) -> None:
     assert empty.wait_steady() < 15
 
 
+def test_a_leaving_host_stops_probing_before_its_tunnel_goes(empty: Cluster) -> None:
+    """Without the tunnel's routes, packets for other sites would go to the default gateway in the clear."""
+    _, home = form(empty, CLOUDS[:1], HOMES[:1])
+    seen = []
+    empty.links.on_change.append(lambda: seen.append((home.kernel.site_device, home.wires.responder)))
+    empty.fairway("leave", "--force", host=home)
+    assert [probes for tunnel, probes in seen if tunnel is None] == [None]
+
+
 def test_removed_hosts_learn_so_although_no_tunnel_takes_them(empty: Cluster) -> None:
     _, home, office = form(empty, CLOUDS[:1], HOMES)
     empty.fairway("leave", "--force", host=office)

@@ -70,8 +70,9 @@ class TunnelAgent:
                 self._tunnel.close()
 
     async def remove(self) -> None:
-        """Removes the tunnel for good, when this host leaves its cluster."""
-        await self._busy.acquire()
+        """Removes the tunnel for good, when this host has left its cluster and `run` has ended."""
+        if self._tunnel is not None:
+            self._tunnel = self._open_tunnel()  # `run` has closed its sockets
         await self._remove()
 
     async def _remove(self) -> None:
