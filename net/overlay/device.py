@@ -22,7 +22,7 @@ from net.netlink.tunnels import Link
 from net.overlay.plan import Overlay, last_group, mtu_bytes, overlay_of, overlay_of_hosts, replacing, tunnel_differences
 from net.overlay.site_plan import INTERNET_MTU_BYTES, SITE_DESTINATIONS, guard_route
 from net.overlay.site_tunnel import remove_guard_routes
-from net.overlay.wireguard_plan import overhead_bytes, tunnel_source
+from net.overlay.wireguard_plan import is_inner_route, overhead_bytes, tunnel_source
 
 log = logging.getLogger(__name__)
 
@@ -269,20 +269,25 @@ def _leads_to_task(route: Route, device: int) -> bool:
 
 
 def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]:
-    """Removals first; addresses before the routes that name them as source."""
+    """Removals first; addresses before the routes that name them as source.
+
+    The routes into WireGuard come before the FDB entries that need them, and go after those, or packets would be lost.
+    """
     old_routes, new_routes = replacing(wanted.routes, present.routes)
     old_neighbours, new_neighbours = replacing(wanted.neighbours, present.neighbours)
     old_forwardings, new_forwardings = replacing(wanted.forwardings, present.forwardings)
     removals = [rules.delete_rule(each) for each in present.rules - wanted.rules]
-    removals += [routes.delete_route(each) for each in old_routes]
+    removals += [routes.delete_route(each) for each in old_routes if not is_inner_route(each)]
     removals += [routes.delete_neighbour(each) for each in old_neighbours]
     removals += [routes.delete_forwarding(each) for each in old_forwardings]
     additions = [addresses.new_address(each) for each in wanted.addresses - present.addresses]
     additions += [routes.new_neighbour(each) for each in new_neighbours]
+    additions += [routes.new_route(each) for each in new_routes if is_inner_route(each)]
     additions += [routes.new_forwarding(each) for each in new_forwardings]
-    additions += [routes.new_route(each) for each in new_routes]
+    additions += [routes.new_route(each) for each in new_routes if not is_inner_route(each)]
     additions += [rules.new_rule(each) for each in sorted(wanted.rules - present.rules, reverse=True)]
-    late = [addresses.delete_address(each) for each in present.addresses - wanted.addresses]
+    late = [routes.delete_route(each) for each in old_routes if is_inner_route(each)]
+    late += [addresses.delete_address(each) for each in present.addresses - wanted.addresses]
     requests = removals + additions + late
     return requests, [Difference(_kind_of(request), f"had to {request.asked}") for request in requests]
 

@@ -135,6 +135,11 @@ def _device(desired: DesiredNetwork, epoch: int, prefix: str, with_endpoints: Co
     return device
 
 
+def is_inner_route(route: Route) -> bool:
+    """Returns whether the route is one of `routes_of`."""
+    return route.destination in (INNER_POOL, INNER_POOL_IPV6, *INNER_HALVES, *INNER_HALVES_IPV6)
+
+
 def routes_of(desired: DesiredNetwork, device: int) -> set[Route]:
     """The way to the inner addresses; `device`: the number of the one that is sent by, 0 where it is not there.
 
