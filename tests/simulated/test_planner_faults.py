@@ -65,7 +65,7 @@ CASES = {
     "balancing by load": Case(
         "load balancing", "daemon.leader.load_weights.plan._base", {"balance": {"policy": "least-loaded"}}
     ),
-    "alerts": Case("alerts", "daemon.monitoring.alerts.conditions._of_service"),
+    "alerts": Case("alerts", "daemon.monitoring.health.evaluate.service_problems"),
     "alert rules on hosts": Case(
         "alert rules",
         "daemon.monitoring.alerts.local_symptoms._format_excess",

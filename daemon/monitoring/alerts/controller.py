@@ -18,11 +18,12 @@ from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
-from daemon.monitoring.alerts.conditions import AlertContext, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
 from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
-from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.evaluate import is_watched, problem_of_fault, problems_of
+from daemon.monitoring.health.problems import Key, Problem, key_of
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.ids import new_id
@@ -55,7 +56,7 @@ LOGS_S_MAX = 2.0
 LOGS_AT_ONCE_MAX = 20
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
 
-Images = Callable[[], Mapping[str, ImageUpdate]]  # see AlertContext
+Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
 
 _SUBJECTS: Mapping[str, Any] = {
     "nodes": objects.Node,
@@ -131,7 +132,7 @@ class AlertController:
         alerts = [each for each in self._store.table(Alert) if is_open(each)]
         symptoms, images = self._symptoms(), self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
-        around = AlertContext(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
+        around = HealthContext(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
@@ -221,7 +222,7 @@ def _fires(before: Any, after: Any) -> bool:
     return before is None or (before.state, before.severity) != (after.state, after.severity)
 
 
-def _depends_on_host(alert: Alert, around: AlertContext) -> bool:
+def _depends_on_host(alert: Alert, around: HealthContext) -> bool:
     """Returns whether only the alert's host can report the problem's end. A down host's tasks run elsewhere."""
     if alert.meta.name in DEFAULT_ALERTS and alert.meta.name not in REPORTED:
         return False

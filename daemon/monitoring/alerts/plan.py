@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
-from daemon.monitoring.alerts.problems import Key, Problem, key_of
 from daemon.monitoring.alerts.states import is_open, matches
 from daemon.monitoring.doctor.findings.builders import format_list
+from daemon.monitoring.health.problems import Key, Problem, key_of
 from daemon.state.draft import Draft
 from daemon.state.history import name_of
 from proto import objects_pb2 as objects

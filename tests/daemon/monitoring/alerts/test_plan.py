@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.monitoring.alerts import plan as alerts_plan
 from daemon.monitoring.alerts.log_lines import sanitize_log_line
 from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
-from daemon.monitoring.alerts.problems import Problem
+from daemon.monitoring.health.problems import Problem
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert

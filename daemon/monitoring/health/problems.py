@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from daemon.state.history import kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule, Symptom
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing, timing_of
 
@@ -84,3 +85,17 @@ class Problem:
 
 def key_of(alert: Alert) -> Key:
     return alert.subject_id, alert.meta.name
+
+
+def from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
+    if finding is not None:
+        yield Problem(name, subject, finding.message, finding.advice, finding.level == FINDING_LEVEL_ERROR, **more)
+
+
+def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
+    critical, excused = bool(symptom.severity), excused or symptom.near
+    return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
+
+
+def host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:
+    return [(node_id, name) for name in (HOST_DOWN, *rules) for node_id in sorted(node_ids)]

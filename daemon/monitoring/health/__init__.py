@@ -1,0 +1,1 @@
+"""Decides what is wrong with each object, and which problem causes which."""

@@ -1,0 +1,45 @@
+"""Finds the problems of the cluster as a whole. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.monitoring.doctor.findings import cluster as doctor
+from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
+from daemon.monitoring.doctor.findings.route_ca import route_ca_expiry
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Problem, from_finding, host_causes
+from daemon.state.backups import target_problems
+from proto import objects_pb2 as objects
+from proto.data_backups_pb2 import BackupTarget
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from spec import alerts as names
+from spec.words import names_text
+
+
+def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterator[Problem]:
+    missing = sorted(node_id for node_id, heard in context.voters.items() if not heard)
+    count = len(context.voters)
+    if missing and doctor.is_majority_at_risk(count, count - len(missing)):
+        absent = names_text(sorted(map(context.name_of, missing)), "voters")
+        yield Problem(
+            names.MAJORITY_AT_RISK,
+            cluster,
+            f"{count - len(missing)} of {count} voters are up, without {absent}: the cluster cannot lose another",
+            doctor.VOTERS_ADVICE,
+            critical=True,
+            excused=context.any_planned(missing),
+            causes=host_causes(missing),
+        )
+    of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)
+    for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
+        yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
+    for target in context.store.table(BackupTarget):
+        for problem in target_problems(target, context.now_unix_ms):
+            yield Problem(problem.kind, cluster, problem.message, problem.advice)
+
+
+def maintenance_problems(run: Maintenance, context: HealthContext) -> Iterator[Problem]:
+    failed = [host.node_id for host in run.hosts if host.state == MaintenanceHost.STATE_FAILED]
+    finding = stuck_maintenance(run, context.now_unix_ms)
+    yield from from_finding(names.MAINTENANCE_STUCK, run, finding, causes=host_causes(failed))

@@ -1,0 +1,74 @@
+"""Describes the cluster at one moment, and tells planned absences of hosts from failures. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from daemon.state.cordons import cordons_of
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Symptom
+from proto.image_updates_pb2 import ImageUpdate
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from raft.store import Store
+
+AWAY_MS_MAX = 900_000  # of a host that was drained, or is under maintenance
+RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
+
+
+@dataclass
+class HealthContext:
+    """Describes the cluster at one moment.
+
+    `symptoms` holds (node id, symptom) pairs by subject id. `voters` says by id whether the leader hears each voter.
+    `authorities` holds the expiry times of the host CA and the route CA, or 0 for none. `images` holds the
+    registry's last answer by service id.
+    """
+
+    store: Store
+    now_unix_ms: int
+    symptoms: Mapping[str, Sequence[tuple[str, Symptom]]]
+    voters: Mapping[str, bool]
+    authorities: tuple[int, int] = (0, 0)
+    images: Mapping[str, ImageUpdate] = field(default_factory=dict)
+
+    def node(self, node_id: str) -> objects.Node | None:
+        return self.store.get(objects.Node, node_id)
+
+    def name_of(self, node_id: str) -> str:
+        return node.meta.name if (node := self.node(node_id)) is not None else ""
+
+    def is_down(self, node_id: str) -> bool:
+        return (node := self.node(node_id)) is not None and node.state == objects.NODE_STATE_DOWN
+
+    @cached_property
+    def away(self) -> list[str]:
+        """Returns the ids of the hosts that are down or out of service."""
+        nodes = self.store.table(objects.Node)
+        return [each.meta.id for each in nodes if each.state == objects.NODE_STATE_DOWN or self._is_planned(each)]
+
+    def any_planned(self, node_ids: Iterable[str]) -> bool:
+        """Returns whether one of these hosts is out of service on purpose, and not for too long."""
+        return any(self._is_planned(node) for node in filter(None, map(self.node, node_ids)))
+
+    @cached_property
+    def _in_maintenance(self) -> set[str]:
+        runs = self.store.table(Maintenance)
+        return {host.node_id for run in runs for host in run.hosts if host.state == MaintenanceHost.STATE_RUNNING}
+
+    def _is_planned(self, node: objects.Node) -> bool:
+        now = self.now_unix_ms
+        down_ms = now - node.state_since_unix_ms if node.state == objects.NODE_STATE_DOWN else 0
+        if node.awaited_until_unix_ms > now and not node.held:
+            return True
+        if (node.life.stop or node.life.upgrading) and down_ms < RESTART_MS_MAX:
+            return True
+        for cordon in cordons_of(node):
+            if down_ms > now - cordon.since_unix_ms:
+                continue  # it was lost first
+            if cordon.temporary and node.meta.id in self._in_maintenance and down_ms < AWAY_MS_MAX:
+                return True
+            if cordon.availability == objects.AVAILABILITY_DRAINING and now - cordon.since_unix_ms < AWAY_MS_MAX:
+                return True
+        return False

@@ -1,0 +1,66 @@
+"""Derives the problems of one stored object from the findings of `doctor` and the hosts' reports. Pure.
+
+This package adds what `doctor` ignores: whether a problem is planned, and which other problem explains it.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from daemon.monitoring.doctor.findings.addresses import address_failures
+from daemon.monitoring.doctor.findings.certificates import certificate_expiry
+from daemon.monitoring.doctor.findings.faults import fault_finding
+from daemon.monitoring.doctor.findings.regions import region_finding
+from daemon.monitoring.health.cluster import cluster_problems, maintenance_problems
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.hosts import host_problems
+from daemon.monitoring.health.problems import Problem, from_finding
+from daemon.monitoring.health.services import service_problems
+from daemon.monitoring.health.volumes import volume_problems
+from proto import objects_pb2 as objects
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.faults_pb2 import PlannerFault
+from proto.http_pb2 import Certificate
+from proto.maintenance_pb2 import Maintenance
+from proto.regions_pb2 import Region
+from spec import alerts as names
+
+
+def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
+    """Returns the subject's problems, keeping only the worst of each name."""
+    match subject:
+        case objects.Service():
+            found = service_problems(subject, context)
+        case objects.Node():
+            found = host_problems(subject, context)
+        case objects.Volume():
+            found = volume_problems(subject, context)
+        case objects.Cluster():
+            found = cluster_problems(subject, context)
+        case Certificate() if subject.issuer or subject.own.problem:
+            found = from_finding(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, context.now_unix_ms))
+        case ClusterAddress():
+            found = from_finding(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
+        case Maintenance():
+            found = maintenance_problems(subject, context)
+        case Region():
+            found = from_finding(names.REGION_SILENT, subject, region_finding(subject))
+        case _:
+            return []
+    worst: dict[str, Problem] = {}
+    for problem in sorted(found, key=lambda each: (each.excused, not each.critical)):
+        worst.setdefault(problem.name, problem)
+    return list(worst.values())
+
+
+def problem_of_fault(fault: PlannerFault, subject: Any) -> Problem:
+    return next(from_finding(names.PLANNER_FAILING, subject, fault_finding(fault), node=next(iter(fault.hosts), "")))
+
+
+def is_watched(subject: Any) -> bool:
+    """Returns whether the subject can develop a problem through the passing of time alone."""
+    if isinstance(subject, objects.Service):
+        return subject.rollout.state == objects.Rollout.STATE_GOING
+    if isinstance(subject, Maintenance):
+        return subject.state == Maintenance.STATE_RUNNING
+    return isinstance(subject, objects.Cluster)

@@ -1,0 +1,63 @@
+"""Finds the problems of a host. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.monitoring.doctor.findings import cluster as doctor
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Problem, from_symptom
+from daemon.node.host import conditions
+from daemon.state.cordons import OPERATORS, cordons_of
+from daemon.state.disk_use import is_disk_stopped, leaves_data
+from daemon.state.tasks import wanted
+from proto import objects_pb2 as objects
+from proto.disk_pb2 import DiskStop
+from spec import alerts as names
+
+DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
+
+_UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
+_HOST_ALERTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # reported by the host itself
+
+
+def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
+    node_id, name = node.meta.id, node.meta.name
+    planned = context.any_planned([node_id])
+    if node.state == objects.NODE_STATE_DOWN:
+        draining = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
+        retired = any(each.holder == OPERATORS for each in draining)
+        reason = f"the host is down: {node.state_message or 'not heard of'}"
+        yield Problem(names.HOST_DOWN, node, reason, doctor.DOWN_ADVICE, True, planned or retired, node=name)
+    unsure = planned or node.state != objects.NODE_STATE_READY
+    told = _was_filled_by_task(node, context)
+    if broken := [each for each in node.conditions if each.kind in _UNHEALTHY]:
+        only_disk = all(each.kind == conditions.DISK for each in broken)
+        yield Problem(
+            names.HOST_UNHEALTHY,
+            node,
+            "; ".join(f"{each.kind}: {each.message}" for each in broken),
+            conditions.BLOCKING.get(broken[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
+            critical=any(each.kind in conditions.EVICTING for each in broken),
+            excused=unsure or (only_disk and told),
+            causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
+            node=name,
+        )
+    for _, symptom in context.symptoms.get(node_id, ()):
+        if symptom.alert in _HOST_ALERTS:
+            yield from_symptom(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
+
+
+def _was_filled_by_task(node: objects.Node, context: HealthContext) -> bool:
+    """Returns whether a task was recently stopped for filling this host's disk, so that its alert suffices.
+
+    That alert is not recorded as a cause of the host's, which would reveal the task's app to other tenants.
+    """
+    return any(
+        task.node_id == node.meta.id
+        and task.status.disk_stop.reason != DiskStop.REASON_QUOTA
+        and wanted(task)
+        and leaves_data(task)
+        and context.now_unix_ms < task.meta.updated_unix_ms + DISK_STOP_SUPPRESS_MS_MAX
+        for task in context.store.table(objects.Task).where(is_disk_stopped)
+    )

@@ -1,0 +1,160 @@
+"""Finds the problems of a service, and their possible causes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Key, Problem, from_symptom, host_causes
+from daemon.node.host import conditions
+from daemon.state.services import volume_of
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import AlertSettings
+from proto.image_updates_pb2 import ImageUpdate
+from spec import alerts as names
+
+START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
+DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
+
+
+def service_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
+    if service.removing:
+        return
+    health = ServiceHealth(
+        service, context.store.table(objects.Task).by("service", service.meta.id), context.now_unix_ms
+    )
+    if stopped := health.disk_stop(DISK_STOP_MS_MIN):
+        assert stopped.task is not None
+        host = context.name_of(stopped.task.node_id)
+        yield Problem(names.DISK_OVERUSE, service, stopped.message, stopped.advice, True, task=stopped.task, node=host)
+    if service.spec.job.once:
+        return
+    found = list(_of_tasks(health, context))
+    found += list(_reported_of_service(health, found, context))
+    yield from (each for each in found if each.name not in service.spec.alerts.ignored)
+    if service.spec.alerts.outdated_image:
+        yield from _of_image(service, context.images.get(service.meta.id))
+
+
+def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
+    image, level = service.spec.container.image, service.spec.alerts.outdated_image
+    if update is None or (update.image, update.running_digest) != (image, service.image_digest):
+        update = ImageUpdate(problem="it is not checked yet")
+    tags = [update.newer_tag * (level >= AlertSettings.OUTDATED_MINOR)]
+    tags += [update.newer_major_tag * (level >= AlertSettings.OUTDATED_MAJOR)]
+    if newer := " and ".join(filter(None, tags)):
+        yield Problem(names.IMAGE_OUTDATED, service, f"{image} is followed by {newer}", "change the tag, and deploy")
+    elif update.new_digest:
+        yield Problem(names.IMAGE_OUTDATED, service, f"{image} has a new digest", "fairway deploy --pull always")
+    elif update.problem:
+        yield Problem(names.IMAGE_OUTDATED, service, excused=True)
+
+
+def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+    service, own = health.service, health.service.meta.id
+
+    def problem(name: str, trouble: ServiceProblem, critical: bool = health.is_down, **more: Any) -> Problem:
+        node = context.name_of(trouble.task.node_id) if trouble.task is not None else ""
+        return Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
+
+    planned, causes = _outside_causes(health, context) if health.unready or health.crashes else (False, [])
+    if oom := health.oom_kill():
+        yield problem(names.OOM_KILL, oom)
+        causes += [(own, names.OOM_KILL)] if oom.task is health.crashes[-1] else []
+    if loop := health.restart_loop():
+        yield problem(names.RESTART_LOOP, loop, excused=planned, causes=causes)
+        causes = [*causes, (own, names.RESTART_LOOP)]
+    elif health.crashes:
+        yield Problem(names.RESTART_LOOP, service, excused=True)
+    if short := health.shortfall():
+        yield problem(names.BELOW_REPLICAS, short, excused=planned or _is_starting(health), causes=causes)
+    if stuck := health.stuck_rollout():
+        waits = service.rollout.state == objects.Rollout.STATE_GOING
+        yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
+    if failed := health.failed_run():
+        yield problem(names.JOB_FAILED, failed, causes=causes)
+    elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
+        yield Problem(names.JOB_FAILED, service, excused=True)
+
+
+def _last_hosts(health: ServiceHealth) -> set[str]:
+    """Returns the hosts on which the slots without a ready task last had a task."""
+    slots = {task.slot for task in health.unready}
+    placed = sorted((task for task in health.tasks if task.slot in slots and assigned(task)), key=age_key)
+    return set({task.slot: task.node_id for task in placed}.values())
+
+
+def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool, list[Key]]:
+    """Returns whether a host involved is away on purpose, and the possible causes of the service's missing tasks.
+
+    The causes are problems of those tasks' hosts and volumes, and of dependencies that are down.
+    """
+    store, service = context.store, health.service
+    hosts, causes = _last_hosts(health), [(service.meta.id, names.DISK_OVERUSE)]
+    for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
+        for name in named_volumes(spec_of(task)):
+            if (volume := volume_of(store, service.meta.tenant, service.app, spec_of(task), name)) is not None:
+                hosts.add(volume.node_id)
+                causes.append((volume.meta.id, names.VOLUME_FAILING))
+    for dependency in service.spec.depends_on:
+        other = store.table(objects.Service).unique("name", (service.meta.tenant, service.app, dependency.service))
+        if other is None:
+            continue
+        its = ServiceHealth(other, store.table(objects.Task).by("service", other.meta.id), context.now_unix_ms)
+        if its.is_down:
+            hosts |= _last_hosts(its)
+            causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+        elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
+            causes.append((other.meta.id, names.JOB_FAILED))
+    broken = (
+        node for node in filter(None, map(context.node, sorted(hosts))) if conditions.evicting_since_unix_ms(node)
+    )
+    causes += [(node.meta.id, names.HOST_UNHEALTHY) for node in broken]
+    return context.any_planned(hosts), [*host_causes(hosts), (service.meta.id, names.PLANNER_FAILING), *causes]
+
+
+def _is_starting(health: ServiceHealth) -> bool:
+    """Returns whether tasks are being replaced as in any deploy, and none has failed."""
+    limit_ms = START_MS_MAX + start_period_ms(health.service.spec)
+
+    def is_new(task: objects.Task) -> bool:
+        return health.now_unix_ms - task.meta.created_unix_ms < limit_ms
+
+    placed = [task for task in health.unready if assigned(task)]
+    if any(task.attempt or task.status.health == objects.HEALTH_UNHEALTHY for task in health.unready):
+        return False
+    if placed:
+        return all(alive(task) and is_new(task) for task in placed)
+    if any(not wanted(task) and not ended(task) for task in health.tasks):  # its successor waits for it to stop
+        return True
+    return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
+
+
+def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], context: HealthContext) -> Iterator[Problem]:
+    service = health.service
+    rules = {rule.name: rule for rule in service.spec.alerts.rules}
+    for node_id, symptom in context.symptoms.get(service.meta.id, ()):
+        if context.is_down(node_id):
+            continue
+        task = context.store.get(objects.Task, symptom.task_id)
+        if task is not None and (task.node_id, task.service_id) != (node_id, service.meta.id):
+            continue
+        problem = from_symptom(service, symptom, context.name_of(node_id), task=task)
+        if (rule := rules.get(symptom.alert)) is not None:
+            yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
+        elif symptom.alert == names.OOM_KILL:
+            yield problem
+        elif symptom.alert == names.ROUTE_FAILING and health.wanted:
+            planned, causes = _outside_causes(health, context)
+            down = [each for each in known if health.is_down and each.name == names.BELOW_REPLICAS]
+            yield replace(
+                problem,
+                task=next((task for task in health.tasks if task.status.ready), None),
+                excused=planned or any(each.excused for each in down),
+                causes=[*causes, *(each.key for each in down)],
+            )

@@ -1,0 +1,39 @@
+"""Finds the problems of a volume. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.monitoring.doctor.findings import cluster as doctor
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Problem, from_finding, from_symptom, host_causes
+from proto import objects_pb2 as objects
+from spec import alerts as names
+
+_ALERT_BY_VOLUME_PROBLEM = {
+    "full": names.VOLUME_FILLING,
+    **dict.fromkeys(("unusable", "awaits-restore"), names.VOLUME_FAILING),
+    **{
+        name: name for name in (names.BACKUP_FAILED, names.BACKUP_OVERDUE, names.BACKUP_SHRUNK, names.BACKUP_UNVERIFIED)
+    },
+    **dict.fromkeys(("copy-lags", "copy-fails", "copies-missing"), names.COPY_LAGGING),
+}
+
+
+def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[Problem]:
+    if volume.removing:
+        return
+    home = context.name_of(volume.node_id)
+    for each in volume.problems:
+        if (name := _ALERT_BY_VOLUME_PROBLEM.get(each.kind)) is None:
+            continue
+        hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
+        if each.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
+            hosts.update(context.away)
+        own_size = name == names.VOLUME_FILLING and volume.full
+        causes = host_causes(hosts, *(() if own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
+        finding = doctor.volume_finding(volume, each)
+        yield from from_finding(name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=home)
+    for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
+        if symptom.alert == names.VOLUME_FILLING and node_id == volume.node_id:
+            yield from_symptom(volume, symptom, home, excused=context.is_down(node_id))
