@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -18,25 +17,11 @@ from proto.http_pb2 import RouteTraffic
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.access.examples import stop_at_the_hosts
 from tests.simulated.alerts import Watch
+from tests.simulated.health.apps import NOWHERE, app, rules, runs
 from tests.simulated.volumes import Data, image
 from tests.simulated.world.cluster import Cluster
 
 MakeCluster = Callable[..., Cluster]
-BASE = {"image": "static-web:1", "init": True}
-NOWHERE = {"placement": {"constraints": ["node.labels.gpu == yes"]}}
-
-
-def app(name: str = "shop", volumes: Any = None, **services: dict[str, Any]) -> str:
-    described = {key: BASE | each for key, each in services.items()}
-    return json.dumps({"name": name, "services": described, "volumes": volumes or {}})
-
-
-def runs(script: str, **more: Any) -> dict[str, Any]:
-    return {"command": ["sh", "-c", script], **more}
-
-
-def rules(*each: dict[str, Any], **more: Any) -> dict[str, Any]:
-    return {"x-fairway": {"alerts": {"rules": list(each), **more}}}
 
 
 @pytest.fixture

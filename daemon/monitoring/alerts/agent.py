@@ -19,6 +19,8 @@ from proto.process.fault_boundary import RoundFaultBoundary
 from spec.alerts import OOM_KILL, ROUTE_FAILING
 from spec.words import advice_in
 
+REFRESH_S = 60.0  # between reports of a symptom of which only the message has changed
+
 
 class AlertAgent:
     """Reports this host's symptoms. `failing_routes` returns (service, route) pairs, named as in the proxy."""
@@ -33,7 +35,8 @@ class AlertAgent:
         self._subject, self._reports, self._logs = subject, reports, logs
         self._failing_routes = failing_routes
         self._boundary = RoundFaultBoundary("alert rules")
-        self._last_symptoms: list[Symptom] | None = None
+        self._last_symptoms: list[Symptom] = []
+        self._refresh_at_s = 0.0
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
 
     def on_sample(self, sample: UsageSample) -> None:
@@ -47,7 +50,9 @@ class AlertAgent:
                 others,
                 self._boundary,
             )
-            self._last_symptoms = symptoms_of(seen, self._last_symptoms or ())
+            if sample.monotonic_s >= self._refresh_at_s:
+                self._last_symptoms, self._refresh_at_s = [], sample.monotonic_s + REFRESH_S
+            self._last_symptoms = symptoms_of(seen, self._last_symptoms)
             self._reports.symptoms(Symptoms(symptoms=self._last_symptoms))
             self._boundary.end_round()
             for boundary in (self._boundary, self._logs.boundary):

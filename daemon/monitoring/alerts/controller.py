@@ -18,8 +18,9 @@ from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
+from daemon.monitoring.alerts.durations import Durations
 from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
-from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
+from daemon.monitoring.alerts.plan import Observation, plan_alerts
 from daemon.monitoring.alerts.states import is_open
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import is_watched, problem_of_fault, problems_of
@@ -117,12 +118,12 @@ class AlertController:
             return None
         now_s = clock.monotonic_s()
         self._durations.note(problems, store.table(Alert), now_s, clock.unix_ms())
-        look = Observation(problems, self._durations, now_s, removed)
+        observed = Observation(problems, self._durations, now_s, removed)
         logs: dict[str, Sequence[str]] = {}
-        plan = partial(plan_alerts, look=look, logs=logs)
+        plan = partial(plan_alerts, observed=observed, logs=logs)
         if trial := preview(plan, store, clock.unix_ms(), new_id):
             changes = trial.changes(store.get, ("alerts",))
-            await self._read_logs([each.after for each in changes if _fires(each.before, each.after)], logs)
+            await self._read_logs([each.after for each in changes if _needs_logs(each.before, each.after)], logs)
             await self.leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
         return beat.due(BUSY_S) - trio.current_time() if busy else None
@@ -215,11 +216,13 @@ class AlertController:
                         nursery.start_soon(read, task)
 
 
-def _fires(before: Any, after: Any) -> bool:
-    """Returns whether the change makes the alert fire or become critical."""
+def _needs_logs(before: Any, after: Any) -> bool:
+    """Returns whether the change makes the alert fire, become critical or name another task."""
     if after is None or after.state != Alert.STATE_FIRING:
         return False
-    return before is None or (before.state, before.severity) != (after.state, after.severity)
+    return before is None or any(
+        getattr(before, name) != getattr(after, name) for name in ("state", "severity", "task_id")
+    )
 
 
 def _depends_on_host(alert: Alert, around: HealthContext) -> bool:

@@ -1,7 +1,7 @@
 """Derives the problems that only a host can see from a sample of its usage. Pure.
 
 A value just short of its threshold is reported too, as `near`, which gives alerts hysteresis, even across restarts.
-A symptom keeps its first message while it lasts, so the host has nothing new to report.
+A symptom keeps the message that it had `before`, so that changing figures do not cause a report for each sample.
 """
 
 from __future__ import annotations

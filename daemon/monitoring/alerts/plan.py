@@ -1,17 +1,15 @@
-"""Turns problems and their durations into changes to the stored alerts. Pure.
-
-Durations are measured on the leader's monotonic clock. A new leader reads from the store how long pending alerts
-have lasted, and restarts the time for which a problem must be absent before its alert resolves.
-"""
+"""Turns problems and their durations into changes to the stored alerts. Pure."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import pairwise
 
-from daemon.monitoring.alerts.states import is_open, matches
+from daemon.monitoring.alerts.durations import FLAPPING_WINDOW_S, GAP_S_MAX, Durations
+from daemon.monitoring.alerts.states import is_open, matches, should_notify
 from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.health.problems import Key, Problem, key_of
 from daemon.state.draft import Draft
@@ -22,38 +20,14 @@ from raft.transaction import PLAN_BYTES_MAX
 from spec.alerts import DEFAULT_ALERTS, Timing
 
 STORED_AFTER_S = 10.0  # a shorter problem is not worth a write
-GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
-RECOVERY_S_MIN = 120.0  # after its cause is resolved, until a problem counts as one of its own
+RECOVERY_S_MAX = 120.0  # for so long after it is over, a cause still explains its effects, and its alert waits for them
+FLAPPING_WAIT_S_MAX = 900.0  # until the alert of a problem that keeps coming back is resolved
+REFRESH_MS_MIN = 30_000  # between two writes of a firing alert's reason
 OPEN_MAX = 1_000  # of the cluster itself, and of all tenants together
 OPEN_OF_TENANT_MAX = 500
 RESOLVED_MAX = 500
 RESOLVED_MS_MAX = 7 * 86_400_000
 FIRED_AT_ONCE_MAX = 200
-
-
-@dataclass
-class Durations:
-    """Tracks, on the leader, when each problem began and when it was last seen."""
-
-    since_s: dict[Key, float] = field(default_factory=dict)
-    last_s: dict[Key, float] = field(default_factory=dict)
-    gone_s: dict[Key, float] = field(default_factory=dict)  # when an open alert's problem went away
-
-    def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
-        stored = {key_of(each): each for each in alerts if is_open(each)}
-        for key, problem in problems.items():
-            if problem.excused:
-                continue
-            if key not in self.since_s:
-                inherited = key in stored and key not in self.gone_s
-                self.since_s[key] = (
-                    now_s - inherited * max(0, now_unix_ms - stored.get(key, Alert()).since_unix_ms) / 1000
-                )
-            self.last_s[key] = now_s
-        for key in [key for key, last_s in self.last_s.items() if now_s - last_s > GAP_S_MAX]:
-            del self.since_s[key], self.last_s[key]
-        gone = (key for key, alert in stored.items() if key not in problems or not problems[key].holds(alert))
-        self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
 
 
 @dataclass(frozen=True)
@@ -70,7 +44,13 @@ class Observation:
         return None if problem is None or problem.excused else problem
 
     def lasted_s(self, key: Key) -> float:
-        return self.now_s - self.durations.since_s[key]
+        """Returns how long a present problem has lasted. Episodes add up, except for a user's rule with its `for`."""
+        episodes = self.durations.flapping(key) if self.problems[key].rule is None else ()
+        return max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
+
+    def absent_s(self, key: Key) -> float:
+        """Returns for how long the problem of an open alert has been gone."""
+        return self.now_s - self.durations.gone_s.get(key, self.now_s)
 
     def cause_of(self, problem: Problem) -> Problem | None:
         """Returns the problem's root cause, if one is present."""
@@ -81,28 +61,19 @@ class Observation:
         return found
 
 
-def plan_alerts(draft: Draft, look: Observation, logs: Mapping[str, Sequence[str]]) -> None:
+def plan_alerts(draft: Draft, observed: Observation, logs: Mapping[str, Sequence[str]]) -> None:
     """Creates, fires, resolves and deletes alerts, writing only changes. `logs` has the last lines by task id."""
     now_unix_ms = draft.now_unix_ms
     before = {each.meta.id: each for each in draft.store.table(Alert)}
     current = {key_of(each): deepcopy(each) for each in before.values() if is_open(each)}
     resolved = {each.meta.id: each for each in before.values() if not is_open(each)}
-    for key, gone_s in look.durations.gone_s.items():
-        if (alert := current.get(key)) is None:
-            continue
-        firing = alert.state == Alert.STATE_FIRING
-        wait_s = DEFAULT_ALERTS.get(alert.meta.name, Timing(0)).resolve_s if firing else GAP_S_MAX
-        if look.now_s - gone_s >= wait_s or alert.subject_id in look.removed:
-            del current[key]
-            if firing:
-                alert.state, alert.resolved_unix_ms = Alert.STATE_RESOLVED, max(now_unix_ms, alert.fired_unix_ms)
-                resolved[alert.meta.id] = alert
-    _begin(current, look, now_unix_ms, draft.new_id)
-    _fire(current, look, logs, now_unix_ms)
-    _explain(current, resolved, look, now_unix_ms)
+    _end(current, resolved, observed, now_unix_ms)
+    _begin(current, observed, now_unix_ms, draft.new_id)
+    _fire(current, observed, logs, now_unix_ms)
+    _silence(draft, current.values())
+    _explain(current, observed, now_unix_ms)
     newest = sorted(resolved.values(), key=lambda each: -each.resolved_unix_ms)[:RESOLVED_MAX]
     kept = [each for each in newest if now_unix_ms - each.resolved_unix_ms < RESOLVED_MS_MAX]
-    _silence(draft, current.values())
     after = {each.meta.id: each for each in (*current.values(), *kept)}
     for alert in before.values():
         if alert.meta.id not in after:
@@ -125,17 +96,47 @@ def plan_silenced(draft: Draft) -> None:
             draft.update(alert)
 
 
-def _by_priority(look: Observation) -> list[Problem]:
+def _by_priority(observed: Observation) -> list[Problem]:
     """Returns the problems that are not excused, the most important first."""
-    present = (each for each in look.problems.values() if not each.excused)
-    return sorted(present, key=lambda each: (look.cause_of(each) is not None, not each.critical, each.key))
+    present = (each for each in observed.problems.values() if not each.excused)
+    return sorted(present, key=lambda each: (observed.cause_of(each) is not None, not each.critical, each.key))
 
 
-def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_id: Callable[[], str]) -> None:
+def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observation, now_unix_ms: int) -> None:
+    """Drops the pending alerts whose problem is over, and moves the firing ones to `resolved`."""
+    recovering = {alert.explained_by for key, alert in current.items() if observed.present(key)}
+    previous = {key_of(each): each for each in sorted(resolved.values(), key=lambda each: each.resolved_unix_ms)}
+    for key in observed.durations.gone_s:
+        if (alert := current.get(key)) is None:
+            continue
+        firing = alert.state == Alert.STATE_FIRING
+        wait_s = _resolve_wait_s(alert, previous.get(key), observed.durations) if firing else GAP_S_MAX
+        if alert.meta.id in recovering:
+            wait_s = max(wait_s, RECOVERY_S_MAX)
+        if observed.absent_s(key) >= wait_s or alert.subject_id in observed.removed:
+            del current[key]
+            if firing:
+                alert.state, alert.resolved_unix_ms = Alert.STATE_RESOLVED, max(now_unix_ms, alert.fired_unix_ms)
+                resolved[alert.meta.id] = alert
+
+
+def _resolve_wait_s(alert: Alert, previous: Alert | None, durations: Durations) -> float:
+    """Returns how long the problem must be gone: twice its longest recent pause, if it has come back before."""
+    usual_s = DEFAULT_ALERTS.get(alert.meta.name, Timing(0)).resolve_s
+    if not usual_s or alert.HasField("rule"):  # the outcome of a run is final, and a rule's times are the user's
+        return usual_s
+    pauses_s = [start - end for (_, end), (start, _) in pairwise(durations.flapping(key_of(alert)))]
+    if previous is not None:
+        pauses_s.append((alert.since_unix_ms - previous.resolved_unix_ms) / 1000 + usual_s)
+    longest_s = max((each for each in pauses_s if each <= FLAPPING_WINDOW_S), default=0)
+    return max(usual_s, min(2 * longest_s, FLAPPING_WAIT_S_MAX))
+
+
+def _begin(current: dict[Key, Alert], observed: Observation, now_unix_ms: int, new_id: Callable[[], str]) -> None:
     counts = Counter(each.meta.tenant for each in current.values())
     of_tenants = counts.total() - counts[""]
-    for problem in _by_priority(look):
-        tenant, lasted_s = problem.tenant, look.lasted_s(problem.key)
+    for problem in _by_priority(observed):
+        tenant, lasted_s = problem.tenant, observed.lasted_s(problem.key)
         if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.timing.fire_s):
             continue
         if (counts[tenant] >= OPEN_OF_TENANT_MAX or of_tenants >= OPEN_MAX) if tenant else counts[""] >= OPEN_MAX:
@@ -148,62 +149,66 @@ def _begin(current: dict[Key, Alert], look: Observation, now_unix_ms: int, new_i
         current[problem.key] = alert
 
 
-def _fire(current: Mapping[Key, Alert], look: Observation, logs: Mapping[str, Sequence[str]], now_unix_ms: int) -> None:
-    """Fires the alerts that are due. One whose cause has not fired yet waits, so that both go in one message."""
-    problems, fired = _by_priority(look), 0
+def _fire(
+    current: Mapping[Key, Alert], observed: Observation, logs: Mapping[str, Sequence[str]], now_unix_ms: int
+) -> None:
+    """Fires the alerts that are due, and keeps the firing ones current.
+
+    One whose cause has not fired yet waits, so that both go in one message.
+    """
+    problems, fired = _by_priority(observed), 0
     effects: dict[Key, set[str]] = {}
     for problem in problems:
-        cause = look.cause_of(problem)
+        cause = observed.cause_of(problem)
         if cause is not None and problem.subject is not cause.subject and not cause.tenant:
             whose = name_of(problem.subject) if problem.tenant else problem.name
             effects.setdefault(cause.key, set()).add(whose)
     for problem in problems:
         if (alert := current.get(problem.key)) is None or fired >= FIRED_AT_ONCE_MAX:
             continue
+        before = deepcopy(alert)
         if alert.state == Alert.STATE_FIRING:
-            rises = problem.critical and not alert.severity  # if it fell too, it would change with each restart
-            if not rises and problem.rule in (None, alert.rule):
+            is_urgent = (problem.critical and not alert.severity) or problem.rule not in (None, alert.rule)
+            if not is_urgent and 0 <= now_unix_ms - alert.meta.updated_unix_ms < REFRESH_MS_MIN:
                 continue
-        elif look.lasted_s(problem.key) < problem.timing.fire_s or _cause_is_pending(problem, current, look):
+        elif observed.lasted_s(problem.key) < problem.timing.fire_s or _cause_is_pending(problem, current, observed):
             continue
         else:
             alert.state, alert.fired_unix_ms = Alert.STATE_FIRING, now_unix_ms
-        fired += 1
         problem.describe(alert)
-        alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, [*alert.log_lines])
+        if before.state == Alert.STATE_FIRING and before.rule == alert.rule:
+            alert.severity = max(alert.severity, before.severity)  # if it fell, it would change with each restart
+        known_lines = before.log_lines if before.task_id == alert.task_id else ()
+        alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, known_lines)
         if problem.key in effects:
             alert.reason += f". Affected: {format_list(sorted(effects[problem.key]))}"
+        fired += alert != before
 
 
-def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], look: Observation) -> bool:
-    cause = look.cause_of(problem)
+def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], observed: Observation) -> bool:
+    cause = observed.cause_of(problem)
     if cause is None or current.get(cause.key, Alert()).state == Alert.STATE_FIRING:
         return False
-    return look.lasted_s(problem.key) < problem.timing.fire_s + cause.timing.fire_s + GAP_S_MAX  # it may come and go
+    return (
+        observed.lasted_s(problem.key) < problem.timing.fire_s + cause.timing.fire_s + GAP_S_MAX
+    )  # it may come and go
 
 
-def _explain(current: Mapping[Key, Alert], resolved: Mapping[str, Alert], look: Observation, now_unix_ms: int) -> None:
-    by_id = {**resolved, **{each.meta.id: each for each in current.values()}}
-    for key, alert in current.items():
-        if alert.state != Alert.STATE_FIRING or (problem := look.present(key)) is None:
+def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: int) -> None:
+    """Hides each alert behind its cause, but only while receivers are being told about that cause."""
+    keys = {each.meta.id: key for key, each in current.items()}
+    for problem in _by_priority(observed):
+        if (alert := current.get(problem.key)) is None or alert.state != Alert.STATE_FIRING:
             continue
-        cause, former = look.cause_of(problem), by_id.get(alert.explained_by)
-        explaining = current.get(cause.key) if cause is not None else None
         if not alert.explained_by and alert.fired_unix_ms != now_unix_ms:
             continue  # it has been sent
-        if explaining is not None and explaining.state == Alert.STATE_FIRING:
-            alert.explained_by, alert.group = explaining.meta.id, explaining.group
-        elif cause is None and not (former is not None and _is_recovering(former, problem, look, now_unix_ms)):
-            if alert.explained_by:
-                problem.describe(alert)
-            alert.explained_by, alert.group = "", problem.group
-
-
-def _is_recovering(cause: Alert, problem: Problem, look: Observation, now_unix_ms: int) -> bool:
-    """Returns whether the cause ended so recently that its effect may still be recovering."""
-    if is_open(cause):
-        return look.present(key_of(cause)) is None
-    return now_unix_ms - cause.resolved_unix_ms < max(RECOVERY_S_MIN, problem.timing.fire_s) * 1000
+        root, former = observed.cause_of(problem), keys.get(alert.explained_by)
+        candidates = [*([root.key] if root is not None else []), *problem.causes]
+        if former is not None and (root is not None or observed.present(former) is None):
+            candidates.append(former)
+        recent = (current[key] for key in candidates if key in current and observed.absent_s(key) < RECOVERY_S_MAX)
+        cause = next(filter(should_notify, recent), None)
+        alert.explained_by, alert.group = (cause.meta.id, cause.group) if cause is not None else ("", problem.group)
 
 
 def _silence(draft: Draft, alerts: Iterable[Alert]) -> None:

@@ -69,8 +69,12 @@ def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]
     firing = [each for each in store.table(Alert) if each.state == Alert.STATE_FIRING]
     for webhook in filter(gets_alerts, store.table(Webhook)):
         for alert in firing:
-            if _notice_id(webhook, alert) not in store.table(Notice) and should_notify_webhook(store, webhook, alert):
+            if _lacks_notice(store, webhook, alert):
                 yield _new_notice(webhook, alert), True
+
+
+def _lacks_notice(store: Store, webhook: Webhook, alert: Alert) -> bool:
+    return should_notify_webhook(store, webhook, alert) and _notice_id(webhook, alert) not in store.table(Notice)
 
 
 def _new_notice(webhook: Webhook, alert: Alert) -> Notice:
@@ -115,6 +119,8 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
             groups[group_of(notice.alert)].append((notice, _current_alert(store, notice)))
     explained: dict[str, list[Alert]] = defaultdict(list)
     for alert in store.table(Alert) if groups else ():
+        if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
+            groups.pop(group_of(alert), None)
         if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
             explained[alert.explained_by].append(alert)
     messages, waits_ms = [], []

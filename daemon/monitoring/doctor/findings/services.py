@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -17,6 +18,7 @@ from proto.doctor_pb2 import Finding
 from spec.words import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
+LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent one has followed it
 CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
 ROLLOUT_STALLED_MS_MAX = 900_000
 OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
@@ -47,9 +49,12 @@ class ServiceHealth:
 
     @cached_property
     def crashes(self) -> list[objects.Task]:
-        """Returns recently crashed tasks, oldest first, except those of replaced versions or removed slots."""
+        return self._crashes_within(RECENT_MS)
+
+    def _crashes_within(self, age_ms: int) -> list[objects.Task]:
+        """Returns crashed tasks, oldest first, except those of replaced versions or removed slots."""
         kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
-        recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + RECENT_MS)
+        recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + age_ms)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
 
     def findings(self) -> Iterator[Finding]:
@@ -78,11 +83,9 @@ class ServiceHealth:
         )
 
     def restart_loop(self) -> ServiceProblem | None:
-        if is_job(self.service.spec):
+        if is_job(self.service.spec) or not self.crashes:
             return None
-        counts: dict[int, int] = {}
-        for task in self.crashes:
-            counts[task.slot] = counts.get(task.slot, 0) + 1
+        counts = Counter(task.slot for task in self._crashes_within(LOOP_WINDOW_MS))
         for task in filter(alive, self.unready):  # its backoff may be so long that few crashes are recent
             if task.slot in counts:
                 counts[task.slot] = max(counts[task.slot], task.attempt)

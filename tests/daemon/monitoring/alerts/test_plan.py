@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
 from daemon.monitoring.alerts import plan as alerts_plan
+from daemon.monitoring.alerts.durations import Durations
 from daemon.monitoring.alerts.log_lines import sanitize_log_line
-from daemon.monitoring.alerts.plan import Durations, Observation, plan_alerts
+from daemon.monitoring.alerts.plan import Observation, plan_alerts
 from daemon.monitoring.health.problems import Problem
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import Alert
-from spec.alerts import BELOW_REPLICAS, HOST_DOWN, JOB_FAILED
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, Alert
+from spec.alerts import BELOW_REPLICAS, HOST_DOWN, JOB_FAILED, OOM_KILL
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import transaction_of
 
@@ -27,6 +30,7 @@ class Leader:
             self.durations.note(found, store.table(Alert), self.now_s, self.clock_ms)
             look = Observation(found, self.durations, self.now_s)
             if builder := transaction_of(plan_alerts, Draft(store, self.clock_ms, self.model.new_id), look, {}):
+                self.model.now_unix_ms = self.clock_ms
                 self.model.apply(builder)
                 self.writes += 1
         return [each.state for each in store.table(Alert)]
@@ -40,12 +44,32 @@ def of_service(name: str, number: int = 0, tenant: str = "default", **more: obje
 def test_only_changes_of_state_are_written() -> None:
     leader = Leader()
     assert leader.sees([of_service(BELOW_REPLICAS)], 10) == leader.sees([], 20) == []
-    for number in range(40):
+    for number in range(20):
         leader.sees([of_service(BELOW_REPLICAS, reason=str(number))], 5)
+    leader.sees([of_service(BELOW_REPLICAS)], 700)
     assert leader.sees([], 25) == leader.sees([of_service(BELOW_REPLICAS)], 5) == [Alert.STATE_FIRING]
     assert (leader.sees([], 40), leader.writes) == ([Alert.STATE_RESOLVED], 3)
     leader.clock_ms += alerts_plan.RESOLVED_MS_MAX
     assert leader.sees([], 5) == []
+
+
+def test_a_firing_alert_follows_its_reason_at_a_bounded_rate_and_keeps_its_severity() -> None:
+    leader = Leader()
+    leader.sees([of_service(JOB_FAILED, critical=True)], 5)
+    for number in range(1, 25):
+        leader.sees([of_service(JOB_FAILED, reason=str(number))], 5)
+    (alert,) = leader.model.store.table(Alert)
+    assert (alert.reason, alert.severity, leader.writes) == ("24", ALERT_SEVERITY_CRITICAL, 5)
+
+
+@pytest.mark.parametrize(("name", "present_s", "absent_s"), [(HOST_DOWN, 60, 60), (OOM_KILL, 600, 120)])
+def test_a_problem_that_has_come_back_once_stays_one_alert(name: str, present_s: int, absent_s: int) -> None:
+    leader = Leader()
+    for _ in range(8):
+        leader.sees([of_service(name)], present_s)
+        states = leader.sees([], absent_s)
+    assert sorted(states) == [Alert.STATE_FIRING, Alert.STATE_RESOLVED]
+    assert leader.sees([], absent_s + 20) == [Alert.STATE_RESOLVED] * 2
 
 
 def test_a_jump_of_the_clock_fires_nothing_and_an_election_loses_no_time() -> None:

@@ -1,0 +1,52 @@
+"""Measures how long problems last and how often they return, on the leader's monotonic clock. Pure.
+
+A new leader reads from the store how long pending alerts have lasted, and restarts the time for which a problem must
+be absent before its alert resolves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from daemon.monitoring.alerts.states import is_open
+from daemon.monitoring.health.problems import Key, Problem, key_of
+from proto.alerts_pb2 import Alert
+
+GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
+FLAPPING_WINDOW_S = 600.0  # for so long after its end, an episode of a problem counts
+FLAPPING_EPISODES_MIN = 3
+
+
+@dataclass
+class Durations:
+    """Tracks when each problem began and when it was last seen."""
+
+    since_s: dict[Key, float] = field(default_factory=dict)
+    last_s: dict[Key, float] = field(default_factory=dict)
+    gone_s: dict[Key, float] = field(default_factory=dict)  # when an open alert's problem went away
+    _past: dict[Key, list[tuple[float, float]]] = field(default_factory=dict)  # start and end of recent episodes
+
+    def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
+        stored = {key_of(each): each for each in alerts if is_open(each)}
+        for key, problem in problems.items():
+            if problem.excused:
+                continue
+            if key not in self.since_s:
+                inherited = key in stored and key not in self.gone_s
+                self.since_s[key] = now_s - (max(0, now_unix_ms - stored[key].since_unix_ms) / 1000 if inherited else 0)
+            self.last_s[key] = now_s
+        for key in [key for key, last_s in self.last_s.items() if now_s - last_s > GAP_S_MAX]:
+            self._past.setdefault(key, []).append((self.since_s.pop(key), self.last_s.pop(key)))
+        gone = (key for key, alert in stored.items() if key not in problems or not problems[key].holds(alert))
+        self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
+        for key in list(self._past):
+            oldest_s = self.gone_s.get(key, now_s) - FLAPPING_WINDOW_S  # they are needed until the alert resolves
+            if recent := [(start, end) for start, end in self._past.pop(key) if end >= oldest_s]:
+                self._past[key] = recent
+
+    def flapping(self, key: Key) -> list[tuple[float, float]]:
+        """Returns the start and end of a problem's recent episodes, oldest first, if it keeps coming back."""
+        current = [(self.since_s[key], self.last_s[key])] if key in self.since_s else []
+        episodes = [*self._past.get(key, ()), *current]
+        return episodes if len(episodes) >= FLAPPING_EPISODES_MIN else []
