@@ -322,6 +322,10 @@ class Network:
         """The name servers that names from outside are asked of."""
         return self._upstream.servers()
 
+    def suspect_upstreams(self) -> list[str]:
+        """Returns the upstream name servers that left a task's last query unanswered."""
+        return self._upstream.suspects()
+
     def _addresses_of_hosts(self) -> Collection[str]:
         """Whose probes are answered: by underlay and by overlay."""
         return self._index.host_addresses

@@ -514,10 +514,13 @@ class Credential(_message.Message):
     VALID_MS_FIELD_NUMBER: _builtins.int
     VOTERS_FIELD_NUMBER: _builtins.int
     CALLER_FIELD_NUMBER: _builtins.int
+    EXPIRY_NOTICE_FIELD_NUMBER: _builtins.int
     certificate_pem: _builtins.bytes
     ca_certificate_pem: _builtins.bytes
     valid_ms: _builtins.int
     """of the certificate, from now"""
+    expiry_notice: _builtins.str
+    """for the user of a token that expires soon"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedCompositeFieldContainer[Global___VoterAddress]: ...
     @_builtins.property
@@ -530,10 +533,11 @@ class Credential(_message.Message):
         valid_ms: _builtins.int = ...,
         voters: _abc.Iterable[Global___VoterAddress] | None = ...,
         caller: Global___GetCallerReply | None = ...,
+        expiry_notice: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "caller", b"caller", "certificate_pem", b"certificate_pem", "valid_ms", b"valid_ms", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "caller", b"caller", "certificate_pem", b"certificate_pem", "expiry_notice", b"expiry_notice", "valid_ms", b"valid_ms", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

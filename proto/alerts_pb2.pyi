@@ -93,7 +93,7 @@ class Alert(_message.Message):
     fired_unix_ms: _builtins.int
     resolved_unix_ms: _builtins.int
     reason: _builtins.str
-    """one line, as of the last change of state or severity"""
+    """one line, kept current while it fires"""
     advice: _builtins.str
     task_id: _builtins.str
     """the task to look at; may be empty"""

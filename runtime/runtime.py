@@ -350,6 +350,10 @@ class Runtime:
         """Containers that have a log here, also those that are long gone."""
         return await self._task_logs().ids()
 
+    def is_sending_log(self, container_id: str) -> bool:
+        """Returns whether the log may have lines that its receiver has not taken yet."""
+        return self._task_logs().is_sending(container_id)
+
     async def remove_logs(self, container_id: str) -> None:
         """Harmless where there are none."""
         await self._task_logs().remove(container_id)

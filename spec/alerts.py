@@ -14,61 +14,58 @@ from spec.table import Field, Part, Parts, Table
 
 
 @dataclass(frozen=True)
-class Timing:
-    """How long a problem must last until its alert fires, and how long it must be gone until that is resolved."""
+class AlertKind:
+    """Declares a kind of problem, and when its alert fires and ends."""
 
-    fire_s: float
-    resolve_s: float = 60
+    fire_s: float  # how long the problem must last
+    resolve_s: float = 60  # and how long it must be gone
+    harms: bool = True  # False: it warns of later harm, and its subject still works
+    reported: bool = False  # by hosts, so only its host knows when it is over
+    ignorable: bool = False  # by a service
 
 
-HOST_DOWN, HOST_UNHEALTHY, MAJORITY_AT_RISK = "host-down", "host-unhealthy", "majority-at-risk"
-BELOW_REPLICAS, RESTART_LOOP, OOM_KILL, JOB_FAILED = "below-replicas", "restart-loop", "oom-kill", "job-failed"
-ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
-DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
-COPY_LAGGING, BACKUP_OVERDUE, BACKUP_FAILED = "copy-lagging", "backup-overdue", "backup-failed"
-BACKUP_SHRUNK, BACKUP_UNVERIFIED = "backup-shrunk", "backup-unverified"
-ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
-IMAGE_OUTDATED = "image-outdated"
-DISK_OVERUSE = "disk-overuse"
-REGION_SILENT = "region-silent"
-ADDRESS_FAILING = "address-failing"
-PLANNER_FAILING = "planner-failing"
+DEFAULT_ALERTS: dict[str, AlertKind] = {}
 
-OF_SERVICES = {
-    BELOW_REPLICAS: Timing(120, 30),
-    RESTART_LOOP: Timing(30, 30),
-    OOM_KILL: Timing(0),
-    JOB_FAILED: Timing(0, 0),
-    ROUTE_FAILING: Timing(120),
-    ROLLOUT_STUCK: Timing(60, 30),
-}
-DEFAULT_ALERTS = {
-    HOST_DOWN: Timing(30, 15),
-    HOST_UNHEALTHY: Timing(120),
-    MAJORITY_AT_RISK: Timing(120, 15),
-    DISK_FILLING: Timing(120),
-    BACKUP_OVERDUE: Timing(300, 120),
-    CERTIFICATE_EXPIRING: Timing(600, 120),
-    MAINTENANCE_STUCK: Timing(60, 30),
-    VOLUME_FILLING: Timing(120),
-    VOLUME_FAILING: Timing(120),
-    COPY_LAGGING: Timing(300),
-    **OF_SERVICES,
-}
+
+def _declare(name: str, fire_s: float, resolve_s: float, **traits: bool) -> str:
+    DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **traits)
+    return name
+
+
+HOST_DOWN = _declare("host-down", 30, 15)
+HOST_UNHEALTHY = _declare("host-unhealthy", 120, 60, reported=True)
+MAJORITY_AT_RISK = _declare("majority-at-risk", 120, 15)
+DISK_FILLING = _declare("disk-filling", 120, 60, harms=False, reported=True)
+BACKUP_OVERDUE = _declare("backup-overdue", 300, 120, harms=False, reported=True)
+CERTIFICATE_EXPIRING = _declare("certificate-expiring", 600, 120, harms=False, reported=True)
+MAINTENANCE_STUCK = _declare("maintenance-stuck", 60, 30)
+VOLUME_FILLING = _declare("volume-filling", 120, 60, harms=False, reported=True)
+VOLUME_FAILING = _declare("volume-failing", 120, 60)
+COPY_LAGGING = _declare("copy-lagging", 300, 60, harms=False)
+BELOW_REPLICAS = _declare("below-replicas", 120, 30, ignorable=True)
+RESTART_LOOP = _declare("restart-loop", 30, 30, ignorable=True)
+OOM_KILL = _declare("oom-kill", 0, 60, harms=False, reported=True, ignorable=True)
+JOB_FAILED = _declare("job-failed", 0, 0, ignorable=True)
+ROUTE_FAILING = _declare("route-failing", 120, 60, reported=True, ignorable=True)
+ROLLOUT_STUCK = _declare("rollout-stuck", 60, 30, ignorable=True)
 _RESERVED = frozenset(DEFAULT_ALERTS)  # users' rules may have the names of later ones
-DEFAULT_ALERTS |= {
-    BACKUP_FAILED: Timing(0, 0),
-    REGION_SILENT: Timing(30, 15),
-    ADDRESS_FAILING: Timing(60, 30),
-    PLANNER_FAILING: Timing(30, 30),
-    IMAGE_OUTDATED: Timing(0, 0),
-    DISK_OVERUSE: Timing(0, 0),
-    BACKUP_SHRUNK: Timing(0, 0),
-    BACKUP_UNVERIFIED: Timing(0, 0),
-}
-REPORTED = frozenset(
-    {DISK_FILLING, BACKUP_OVERDUE, CERTIFICATE_EXPIRING, VOLUME_FILLING, ROUTE_FAILING, OOM_KILL}
-)  # by hosts
+BACKUP_FAILED = _declare("backup-failed", 0, 0, harms=False)
+BACKUP_SHRUNK = _declare("backup-shrunk", 0, 0, harms=False)
+BACKUP_UNVERIFIED = _declare("backup-unverified", 0, 0, harms=False)
+REGION_SILENT = _declare("region-silent", 30, 15)
+ADDRESS_FAILING = _declare("address-failing", 60, 30)
+PLANNER_FAILING = _declare("planner-failing", 30, 30)
+IMAGE_OUTDATED = _declare("image-outdated", 0, 0, harms=False)
+DISK_OVERUSE = _declare("disk-overuse", 0, 0)
+PATH_FAILING = _declare("path-failing", 60, 30)
+DNS_FAILING = _declare("dns-failing", 120, 60, reported=True)
+TOKEN_EXPIRING = _declare("token-expiring", 0, 0, harms=False)
+JOB_OVERDUE = _declare("job-overdue", 30, 15, ignorable=True)
+ROLLED_BACK = _declare("rolled-back", 0, 0, harms=False, ignorable=True)
+LOGS_UNSENT = _declare("logs-unsent", 120, 60, harms=False, reported=True, ignorable=True)
+LOGS_LOST = _declare("logs-lost", 0, 60, harms=False, reported=True, ignorable=True)
+
+IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 
 NAME = r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?"
 NAME_CHARACTERS_MAX = 63
@@ -81,9 +78,9 @@ COUNT_MAX = 10_000
 _OUTDATED = ("digest", "minor", "major")
 
 
-def timing_of(rule: AlertRule) -> Timing:
+def kind_of_rule(rule: AlertRule) -> AlertKind:
     default_ms = 0 if rule.log_pattern else THRESHOLD_MS_DEFAULT
-    return Timing((rule.for_ms if rule.HasField("for_ms") else default_ms) / 1000)
+    return AlertKind((rule.for_ms if rule.HasField("for_ms") else default_ms) / 1000, harms=False, reported=True)
 
 
 def _percent(text: str) -> int:
@@ -111,7 +108,7 @@ def _rule_words(rule: AlertRule) -> str:
         what = f"cpu {rule.cpu_percent}%"
     else:
         what = f"memory {f'{rule.memory_percent}%' if rule.memory_percent else words.bytes_text(rule.memory_bytes)}"
-    lasting = f" for {words.duration_text(int(fire_s * 1000))}" if (fire_s := timing_of(rule).fire_s) else ""
+    lasting = f" for {words.duration_text(int(fire_s * 1000))}" if (fire_s := kind_of_rule(rule).fire_s) else ""
     return f"{rule.name} ({what}{lasting}{', critical' if rule.severity else ''})"
 
 
@@ -163,8 +160,8 @@ def _check_rules(whole: Any, at: At) -> None:
         if rule.cpu_percent > 100 and resources.cpu_limit_millis:
             place["cpu"].refuse("is more than the CPU limit, so it is never reached")
     for index, name in enumerate(whole.spec.alerts.ignored):
-        if name not in OF_SERVICES:
-            at["ignore"][index].refuse(f"{name!r} is not {one_of(OF_SERVICES)}")
+        if name not in IGNORABLE:
+            at["ignore"][index].refuse(f"{name!r} is not {one_of(IGNORABLE)}")
 
 
 ALERTS = Field(

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from cli.credentials import exchange
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from cli.printing import output
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 
@@ -66,7 +67,9 @@ class TokenSession:
             ticket.addresses.extend(
                 each for each in self._answer.reply.credential.voters if each not in ticket.addresses
             )
-        self._answer = self._exchange(ticket, patient)
+        is_first, self._answer = self._answer is None, self._exchange(ticket, patient)
+        if is_first and (notice := self._answer.reply.credential.expiry_notice):
+            output.warn(f"{notice}; ask an admin for a new one")
         self._answered_s = now_s
 
     def _exchange(self, ticket: Ticket, patient: bool) -> exchange.Answer:

@@ -1,7 +1,8 @@
 """Removes the logs of tasks that the cluster does not remember any more.
 
 The leader names the tasks of this host whose logs are to be kept: those that run, and the last few that have ended of
-each slot. As long as no leader has named them, nothing is removed.
+each slot. As long as no leader has named them, nothing is removed. A log whose receiver still lacks lines stays for
+a while longer.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 60.0
 PAUSE_S = 1.0  # tasks are forgotten many at a time
+UNSENT_KEPT_S_MAX = 86_400.0
+UNSENT_LOGS_MAX = 200  # beyond that, those go that have waited longest
 
 
 class LogAgent:
@@ -29,6 +32,7 @@ class LogAgent:
         self._runtime = runtime
         self._view = view
         self._in_use = in_use
+        self._unsent_since_s: dict[str, float] = {}  # by the id of a forgotten task
         self._wake = trio.Event()
 
     def changed(self) -> None:
@@ -50,7 +54,15 @@ class LogAgent:
     async def _remove_forgotten(self) -> None:
         if not (self._view.complete and self._view.names_logs):
             return
+        now_s, unsent = trio.current_time(), {}
         for task_id in await self._runtime.logged_ids():
             # Whatever else is in that folder is not ours. Looked up now: tasks may come while the folder is read.
             if is_id(task_id) and not self._view.keeps_log(task_id) and not self._in_use(task_id):
-                await self._runtime.remove_logs(task_id)
+                since_s = self._unsent_since_s.get(task_id, now_s)
+                if self._runtime.is_sending_log(task_id) and now_s - since_s < UNSENT_KEPT_S_MAX:
+                    unsent[task_id] = since_s
+                else:
+                    await self._runtime.remove_logs(task_id)
+        self._unsent_since_s = unsent
+        for task_id in sorted(unsent, key=unsent.__getitem__, reverse=True)[UNSENT_LOGS_MAX:]:
+            await self._runtime.remove_logs(task_id)

@@ -81,8 +81,9 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
-    parts.usage.subscribe(AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).on_sample)
-    yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
+    agent = AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing)
+    parts.usage.subscribe(agent.on_sample)
+    yield Feature(side_loops={"log patterns": logs.run, "host checks": agent.run}, followers=[logs.changed])
     if (own := parts.voter_parts) is not None:
         voter = own.context
         updates = ImageUpdates(voter, own.pulls)

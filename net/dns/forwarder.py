@@ -84,6 +84,10 @@ class Upstream:
         """Whom to ask where a task has none of its own."""
         return self._servers
 
+    def suspects(self) -> list[str]:
+        """Returns those of `servers` that left their last query unanswered."""
+        return [*filter(self._health.is_suspect, self.servers())]
+
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Asks, and follows the host's resolv.conf, until cancelled."""
         async with trio.open_nursery() as nursery:

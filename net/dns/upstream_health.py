@@ -34,6 +34,10 @@ class ServerHealth:
 
         return sorted(servers, key=rank)
 
+    def is_suspect(self, server: str) -> bool:
+        """Returns whether the server left its last query unanswered."""
+        return (known := self._servers.get(server)) is not None and known.silences > 0
+
     def answered(self, server: str) -> None:
         known = self._servers.get(server)
         if known is not None:

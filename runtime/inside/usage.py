@@ -50,6 +50,7 @@ class Counters:
     throttled_periods: int = 0
     throttled_s: float = 0.0
     memory_bytes: int = 0  # the working set, as in `memory_bytes`
+    memory_unreclaimable_bytes: int = 0  # without any file cache that the kernel can drop; tmpfs counts
     memory_anonymous_bytes: int = 0
     memory_cache_bytes: int = 0
     memory_limit_bytes: int = 0
@@ -95,12 +96,14 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
     read_bytes, written_bytes = _disk_v2(read) if v2 else _disk_v1(read)
     interfaces = dict(interfaces_of(groups.interfaces(process_id))) if process_id else {}
     own = [traffic for name, traffic in interfaces.items() if name != "lo"]
+    working_set = _working_set(read, memory, v2)
     counters = Counters(
         cpu_s=(_field(cpu, "usage_usec") * 1000 if v2 else _number(read("cpuacct.usage"))) / 1e9,
         cpu_periods=_field(cpu, "nr_periods"),
         throttled_periods=_field(cpu, "nr_throttled"),
         throttled_s=_field(cpu, "throttled_usec") / 1e6 if v2 else _field(cpu, "throttled_time") / 1e9,
-        memory_bytes=_working_set(read, memory, v2),
+        memory_bytes=working_set,
+        memory_unreclaimable_bytes=max(working_set - _field(memory, "active_file" if v2 else "total_active_file"), 0),
         memory_anonymous_bytes=_field(memory, "anon" if v2 else "total_rss"),
         memory_cache_bytes=_field(memory, "file" if v2 else "total_cache"),
         memory_limit_bytes=limit if limit < UNLIMITED_BYTES_MIN else 0,

@@ -39,6 +39,11 @@ class LogLines:
         """Whether the next line comes without waiting."""
         return bool(self._pending)
 
+    @property
+    def gap_count(self) -> int:
+        """Returns how often files were deleted before they were read."""
+        return self._reader.gap_count if self._reader is not None else 0
+
     async def __anext__(self) -> LogLine:
         while not self._pending:
             if not await self._advance():

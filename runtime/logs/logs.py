@@ -56,7 +56,7 @@ class TaskLogs:
         self._archivers = trio.CapacityLimiter(1)
         self._left_out_lines = 0  # of logs that have ended
         self._settled = False
-        self._shipping = LogShipping(nursery, self.change_of, self._note)
+        self.shipping = LogShipping(nursery, self.change_of, self._note)
         self.read_pace = ReadPace()
         self._rounds = Rounds(self._limiter)
         nursery.start_soon(self._rounds.run)
@@ -125,11 +125,15 @@ class TaskLogs:
         task_id = log_ids.task_of(request.id)
         if (receiver := log_receiver.of(request, task_id, socket.gethostname())) is not None:
             log_receiver.keep(self.folder(task_id), receiver)
-            self._shipping.look(task_id, self.folder(task_id))
+            self.shipping.look(task_id, self.folder(task_id))
 
     @property
     def shipments(self) -> Sequence[Shipment]:
-        return self._shipping.shipments
+        return self.shipping.shipments
+
+    def is_sending(self, task_id: str) -> bool:
+        """Returns whether the log may have lines that its receiver has not taken yet."""
+        return log_receiver.kept(self.folder(task_id)) is not None
 
     def recover(self, task_id: str, policy: LogPolicy | None = None) -> None:
         """The task had ended when this daemon first saw it: takes what is left of its output, once.
@@ -168,7 +172,7 @@ class TaskLogs:
         if (held := self._held.get(log_ids.task_of(task_id))) is not None:
             held.set()
             self._held[log_ids.task_of(task_id)] = trio.Event()
-        self._shipping.look(log_ids.task_of(task_id), self.folder(task_id))
+        self.shipping.look(log_ids.task_of(task_id), self.folder(task_id))
         self._archive_soon(task_id, live)  # what an earlier daemon had no time for
         self._nursery.start_soon(self._read_all, task_id, live)
 
@@ -193,7 +197,7 @@ class TaskLogs:
 
     async def _ship_rests(self) -> None:
         for task_id in await self.ids():
-            self._shipping.look(task_id, self.folder(task_id))
+            self.shipping.look(task_id, self.folder(task_id))
 
     async def detach(self, task_id: str, *, drain: bool = True) -> None:
         """Stops reading and removes the FIFOs; `drain`: first waits (bounded) for every writer to close."""
@@ -238,7 +242,7 @@ class TaskLogs:
 
     async def remove(self, task_id: str) -> None:
         """Removes the files; harmless where there are none."""
-        self._shipping.stop(task_id)
+        self.shipping.stop(task_id)
         await self.detach(task_id, drain=False)
         await trio.to_thread.run_sync(shutil.rmtree, self.folder(task_id), True, limiter=self._limiter)
 

@@ -39,6 +39,7 @@ class LogReader:
         start: Position | None = None,
     ) -> None:
         """`start`: in place of where the choice begins."""
+        self.gap_count = 0  # times that files were deleted before they were read
         self._folder = folder
         self._snapshot = snapshot = snapshot or Snapshot(folder)
         self._joiner = LineJoiner()
@@ -58,6 +59,7 @@ class LogReader:
             if self._end is not None or not self._was_truncated():
                 return None
             after = Position(after.number, 0)
+        self.gap_count += is_gap(self._folder, self._position, after, bool(records))
         self._position = after
         self._snapshot.release_before(after.number)
         return records
@@ -72,6 +74,14 @@ class LogReader:
     def rest(self) -> list[LogLine]:
         """Lines whose end is not in the log."""
         return self._joiner.rest()
+
+
+def is_gap(folder: Path, before: Position, after: Position, has_read: bool) -> bool:
+    """Returns whether one read has passed over lines that rotation had deleted."""
+    if before.number == 0 or after.number <= before.number:
+        return False
+    # Leaving a finished file reads nothing. A log of one file deletes it at once, also if it was read to its end.
+    return after.number > before.number + 1 or (has_read and after.number + 1 in log_files.numbers(folder))
 
 
 def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:

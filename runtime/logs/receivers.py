@@ -34,6 +34,11 @@ class Receiver:
     def address(self) -> log_receivers.Address:
         return log_receivers.address_of(self.driver, self.options)
 
+    @property
+    def service(self) -> tuple[str, ...]:
+        """Returns the tenant, app and service of the log."""
+        return self.words.get("Tenant") or "default", self.words.get("App", ""), self.words.get("Service", "")
+
     @functools.cached_property
     def tag(self) -> str:
         return log_receivers.tag_of(self.options, self.words)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -27,6 +28,15 @@ GATHER_S = 0.2  # lines that are sent together
 LINES_MAX = 1_000  # of one message
 READER_THREADS_MAX = 2
 SAY_S = 3.0  # without a receiver, before the log says so
+LOSSES_MAX = 200  # services whose newest loss is remembered
+
+
+class Loss(NamedTuple):
+    """Describes lines that a receiver will never get."""
+
+    receiver: Receiver
+    reason: str
+    at_s: float  # by trio's clock
 
 
 class Shipment:
@@ -56,6 +66,7 @@ class LogShipping:
         change_of: Callable[[str], trio.Event | None],
         note: Callable[[str, str], None],
     ) -> None:
+        self.losses: dict[tuple[str, ...], Loss] = {}  # by `Receiver.service`, oldest first
         self._nursery = nursery
         self._change_of = change_of
         self._note = note
@@ -78,7 +89,16 @@ class LogShipping:
     def stop(self, task_id: str) -> None:
         """The log is removed."""
         if task_id in self._shipments:
-            self._shipments[task_id][1].cancel()
+            shipment, scope = self._shipments[task_id]
+            self._lose(task_id, shipment, "the log was removed before its last lines were sent")
+            scope.cancel()
+
+    def _lose(self, task_id: str, shipment: Shipment, reason: str) -> None:
+        log.warning("log of task %s: %s", task_id, reason)
+        self.losses.pop(service := shipment.receiver.service, None)
+        self.losses[service] = Loss(shipment.receiver, reason, trio.current_time())
+        if len(self.losses) > LOSSES_MAX:
+            del self.losses[next(iter(self.losses))]
 
     async def _run(self, task_id: str, folder: Path, shipment: Shipment, scope: trio.CancelScope) -> None:
         sender = sender_to(shipment.receiver, self._http)
@@ -87,6 +107,7 @@ class LogShipping:
                 await self._ship(task_id, folder, shipment, sender)
         except* Exception as group:  # one task's log must never end the others'
             log.error("log of task %s is not sent any more: %s", task_id, group.exceptions[0])
+            self._lose(task_id, shipment, "sending has stopped on an error")
         finally:
             self._shipments.pop(task_id, None)
             with trio.CancelScope(shield=True):
@@ -106,6 +127,8 @@ class LogShipping:
                 await changed.wait()
                 await trio.sleep(GATHER_S)
                 continue
+            if log_reader.is_gap(folder, place.position, after, bool(lines)):
+                self._lose(task_id, shipment, "lines were rotated away before they were sent")
             for first in range(0, len(lines), LINES_MAX):
                 await self._bring(task_id, lines[first : first + LINES_MAX], shipment, sender)
             place.move(after)
@@ -119,6 +142,7 @@ class LogShipping:
                     await sender.send(lines)
             except Rejected as rejected:
                 log.error("log of task %s: %s", task_id, rejected)
+                self._lose(task_id, shipment, "the receiver has rejected lines")
                 break
             except (OSError, trio.TooSlowError) as error:
                 await sender.close()

@@ -25,6 +25,7 @@ from runtime.inside.usage import Counters, Traffic, read_counters
 logger = logging.getLogger(__name__)
 
 INTERVAL_S = 15.0
+BIND_MOUNTS_MAX = 48  # whose disks are watched; if all hang, DiskCalls still has threads for the others
 SAMPLE_REUSED_S = 0.5
 RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
 _ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
@@ -100,8 +101,12 @@ class UsageCollector:
 
     async def _disks(self) -> list[Disk]:
         found: dict[int, Disk] = {}
-        for pool in ("", *self._pools):
-            for disk in await self._disk_calls.ask(pool, partial(self._system.disks, pool)) or ():
+        calls = {pool: partial(self._system.disks, pool) for pool in ("", *self._pools)}
+        mounts = (mount for task in self._view.tasks for mount in task.spec.container.mounts)
+        sources = {each.source for each in mounts if each.kind == objects.Mount.KIND_BIND and not each.read_only}
+        calls |= {path: partial(self._system.bind_mount_disks, path) for path in sorted(sources)[:BIND_MOUNTS_MAX]}
+        for key, call in calls.items():
+            for disk in await self._disk_calls.ask(key, call) or ():
                 found.setdefault(disk.device, disk)
         return list(found.values())
 

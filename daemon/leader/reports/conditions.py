@@ -9,7 +9,8 @@ from proto import objects_pb2 as objects
 CONDITIONS_MAX = 32  # of one host; the rest is counted
 MESSAGE_CHARACTERS_MAX = 300
 MORE = "more"
-PATH_KINDS = ("underlay path", "underlay loss", "overlay path", "overlay loss", "overlay MTU")
+BLOCKED_PATH_KINDS = ("underlay path", "overlay path", "overlay MTU")
+PATH_KINDS = (*BLOCKED_PATH_KINDS, "underlay loss", "overlay loss")
 
 
 def merged(

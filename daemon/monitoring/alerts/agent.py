@@ -3,22 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import trio
 
 from daemon.agent.reports import Reports
 from daemon.agent.usage.samples import UsageSample
 from daemon.monitoring.alerts.local_symptoms import RuleInputs, symptoms_of
+from daemon.monitoring.alerts.log_shipping import shipping_symptoms
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.findings.host import HostFacts
 from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
-from daemon.monitoring.doctor.host_check import alert_facts
+from daemon.monitoring.doctor.host_check import alert_facts, table_facts
 from daemon.monitoring.doctor.host_context import HostContext
 from daemon.network.ingress.traffic import failing_text
 from net.proxy.model import full_name
 from proto.alerts_pb2 import Symptom, Symptoms
+from proto.process import beat
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.alerts import OOM_KILL, ROUTE_FAILING
 from spec.words import advice_in
 
+POLL_INTERVAL_S = 60.0
 REFRESH_S = 60.0  # between reports of a symptom of which only the message has changed
 
 
@@ -38,14 +46,30 @@ class AlertAgent:
         self._last_symptoms: list[Symptom] = []
         self._refresh_at_s = 0.0
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
+        self._polled: dict[str, Any] = {}  # fields of HostFacts
+
+    async def run(self) -> None:
+        """Polls, until cancelled, for the facts that take I/O and are in no sample."""
+        system, network = self._subject.system, self._subject.network
+        while True:
+            await beat.sleep(POLL_INTERVAL_S)
+            self._polled = {
+                **table_facts(await trio.to_thread.run_sync(partial(system.usage, disks=False))),
+                "names_answered": await network.names_answer(),
+                "upstreams": network.upstream_servers(),
+                # A host whose tasks ask for no outside names needs no upstream server, and sends it nothing.
+                "upstreams_silent": await system.silent_upstreams(network.suspect_upstreams()),
+            }
 
     def on_sample(self, sample: UsageSample) -> None:
         """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
         others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms()]
+        if (logs := self._subject.runtime.logs) is not None:
+            others += shipping_symptoms(logs.shipping, self._subject.view)
         if sample.host_rates is not None:
             seen = RuleInputs(
                 sample,
-                HostFacts(**alert_facts(self._subject)),
+                self._facts(),
                 self._subject.view.alert_rules,
                 others,
                 self._boundary,
@@ -57,6 +81,10 @@ class AlertAgent:
             self._boundary.end_round()
             for boundary in (self._boundary, self._logs.boundary):
                 self._reports.faults(boundary.planner, boundary.faults)
+
+    def _facts(self) -> HostFacts:
+        facts = HostFacts(**alert_facts(self._subject), **self._polled)
+        return replace(facts, raft_error="") if facts.raft_disk_full else facts  # the disk's alert covers that
 
     def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
         """Yields recent OOM kills in tasks that are still running. The leader knows about tasks that ended."""

@@ -30,8 +30,10 @@ from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.ids import new_id
 from daemon.node.metrics import Family, Owner, Sample
 from daemon.state.draft import preview
+from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.alerts_pb2 import Alert, Silence, Symptom
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.faults_pb2 import PlannerFault
@@ -45,12 +47,12 @@ from proto.regions_pb2 import Region
 from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import level_of
 from raft.store import Store
-from spec.alerts import DEFAULT_ALERTS, REPORTED
+from spec.alerts import DEFAULT_ALERTS
 from spec.http.routes import CLUSTER_ISSUER
 
 BUSY_S = 5.0  # between rounds while there is a problem
 SETTLE_S = 8.0  # after an election, until hosts have reported and the store is current
-SWEEP_S = 600.0  # between checks of certificates, which expire without a change in the store
+SWEEP_S = 600.0  # between checks of certificates and tokens, which expire without a change in the store
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
 LOGS_S_MAX = 2.0
@@ -68,6 +70,7 @@ _SUBJECTS: Mapping[str, Any] = {
     "addresses": ClusterAddress,
     "maintenances": Maintenance,
     "regions": Region,
+    "accounts": Account,
 }
 
 
@@ -103,6 +106,7 @@ class AlertController:
         self._recheck_ids: set[str] = set()  # ids of the subjects for the next round
         self._durations = Durations()
         self._authorities = (0, 0)
+        self._was_redundant = False
 
     def loop(self) -> Loop:
         return Loop("alerts", beat.IDLE_INTERVAL_S, self.work, boundary=self._boundary)
@@ -133,7 +137,12 @@ class AlertController:
         alerts = [each for each in self._store.table(Alert) if is_open(each)]
         symptoms, images = self._symptoms(), self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
-        around = HealthContext(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
+        voters = self._voters()
+        self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
+        around = HealthContext(
+            self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
+        )
+        due |= around.failing_paths.keys()
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
@@ -173,7 +182,7 @@ class AlertController:
         renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
             self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
-            due.update(each.meta.id for each in store.table(Certificate))
+            due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(_SUBJECTS[kind]))
         return due
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
@@ -227,7 +236,7 @@ def _needs_logs(before: Any, after: Any) -> bool:
 
 def _depends_on_host(alert: Alert, around: HealthContext) -> bool:
     """Returns whether only the alert's host can report the problem's end. A down host's tasks run elsewhere."""
-    if alert.meta.name in DEFAULT_ALERTS and alert.meta.name not in REPORTED:
+    if alert.meta.name in DEFAULT_ALERTS and not DEFAULT_ALERTS[alert.meta.name].reported:
         return False
     node = around.store.table(objects.Node).unique("name", alert.node)
     return alert.subject_kind != "service" or (node is not None and node.state != objects.NODE_STATE_DOWN)

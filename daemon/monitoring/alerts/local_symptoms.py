@@ -11,8 +11,9 @@ from dataclasses import dataclass, replace
 
 from daemon.agent.usage.samples import TaskSample, UsageSample
 from daemon.monitoring.doctor.findings.host import HostFacts, host_findings, volume_findings
+from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, Symptom
-from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, FINDING_LEVEL_INFO, Finding
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from spec import alerts as names
 from spec.words import advice_in, bytes_text
@@ -20,19 +21,12 @@ from spec.words import advice_in, bytes_text
 FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
 USAGE_MARGIN = 0.9  # of a threshold
 
-_ALERT_BY_CHECK = {
-    "disk": names.DISK_FILLING,
-    "inodes": names.DISK_FILLING,
-    "certificate": names.CERTIFICATE_EXPIRING,
-    "backup": names.BACKUP_OVERDUE,
-}
-
 RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
 
 
 @dataclass(frozen=True)
 class RuleInputs:
-    """Holds the input of the rules. `facts` covers the certificate and backups; `others` need no margin."""
+    """Holds the input of the rules. `facts` has what the sample lacks; `others` need no margin."""
 
     sample: UsageSample
     facts: HostFacts
@@ -67,8 +61,8 @@ def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
         for disk in seen.sample.host.disks
     ]
     for finding in host_findings(replace(seen.facts, disks=disks)):
-        if finding.check in _ALERT_BY_CHECK:
-            yield _symptom(_ALERT_BY_CHECK[finding.check], "", finding)
+        if finding.check in ALERT_BY_CHECK and finding.level != FINDING_LEVEL_INFO:
+            yield _symptom(ALERT_BY_CHECK[finding.check], "", finding)
     for volume in seen.sample.volumes:
         used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
         judged = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
@@ -96,7 +90,7 @@ def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
 
 def _format_excess(task: TaskSample, rule: AlertRule, share: float) -> str:
     """Describes the task's usage if it reaches `share` of the rule's threshold; otherwise returns ""."""
-    used_bytes, limit_bytes = task.counters.memory_bytes, task.counters.memory_limit_bytes
+    used_bytes, limit_bytes = task.counters.memory_unreclaimable_bytes, task.counters.memory_limit_bytes
     if rule.cpu_percent and task.rates is not None:
         percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)
         if percent >= share * rule.cpu_percent:

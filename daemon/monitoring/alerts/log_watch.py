@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
+from daemon.monitoring.alerts.log_shipping import LOSS_REPORTED_S
 from daemon.node.host.view import HostView
 from proto.alerts_pb2 import AlertRule, Symptom
 from proto.host_pb2 import LogLine
@@ -20,8 +22,8 @@ from proto.rules.log_pattern import LogPattern
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs.choice import LogChoice
 from runtime.runtime import Runtime
-from spec.alerts import WITHIN_MS_DEFAULT
-from spec.words import advice_in, duration_text
+from spec.alerts import LOGS_LOST, WITHIN_MS_DEFAULT
+from spec.words import advice_in, duration_text, names_text
 
 logger = logging.getLogger(__name__)
 
@@ -65,6 +67,7 @@ class _Watched:
 
     matches: list[_Matches]
     followers: dict[str, trio.CancelScope] = field(default_factory=dict)  # by task id
+    skipped_s: float = -math.inf  # when lines were last found to be rotated away unread
 
 
 class LogWatch:
@@ -92,6 +95,14 @@ class LogWatch:
     def symptoms(self) -> Iterator[Symptom]:
         now_s = clock.monotonic_s()
         for service_id, watched in self._services.items():
+            if now_s - watched.skipped_s < LOSS_REPORTED_S:
+                names = names_text([each.rule.name for each in watched.matches], "rules")
+                yield Symptom(
+                    alert=LOGS_LOST,
+                    subject_id=service_id,
+                    reason=f"log lines were rotated away before they were matched against {names}",
+                    advice="log less, or raise `max-size` or `max-file` under `logging.options`",
+                )
             for each in (each for each in watched.matches if each.holds(now_s)):
                 rule, task = each.rule, each.task
                 often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
@@ -153,12 +164,15 @@ class LogWatch:
     async def _read(self, task: Task, watched: _Watched, since_unix_ms: int, began_unix_ms: int) -> None:
         log = self._runtime.read_log(task.meta.id, follow=True, choice=LogChoice(since_unix_ms=since_unix_ms))
         lines: list[LogLine] = []
+        gap_count = 0
         async for line in log:
             lines.append(line)
             if log.more_at_hand:
                 continue
             found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
             now_s, now_unix_ms = clock.monotonic_s(), clock.unix_ms()
+            if log.gap_count > gap_count:
+                gap_count, watched.skipped_s = log.gap_count, now_s
             for matches, hit in found:
                 # A new line is timed when it is read, so it still counts if reading lags behind writing.
                 unix_ms = hit.unix_ns // 1_000_000

@@ -17,7 +17,7 @@ from daemon.state.history import name_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence
 from raft.transaction import PLAN_BYTES_MAX
-from spec.alerts import DEFAULT_ALERTS, Timing
+from spec.alerts import DEFAULT_ALERTS, AlertKind
 
 STORED_AFTER_S = 10.0  # a shorter problem is not worth a write
 RECOVERY_S_MAX = 120.0  # for so long after it is over, a cause still explains its effects, and its alert waits for them
@@ -122,7 +122,7 @@ def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observ
 
 def _resolve_wait_s(alert: Alert, previous: Alert | None, durations: Durations) -> float:
     """Returns how long the problem must be gone: twice its longest recent pause, if it has come back before."""
-    usual_s = DEFAULT_ALERTS.get(alert.meta.name, Timing(0)).resolve_s
+    usual_s = DEFAULT_ALERTS.get(alert.meta.name, AlertKind(0)).resolve_s
     if not usual_s or alert.HasField("rule"):  # the outcome of a run is final, and a rule's times are the user's
         return usual_s
     pauses_s = [start - end for (_, end), (start, _) in pairwise(durations.flapping(key_of(alert)))]
@@ -137,7 +137,7 @@ def _begin(current: dict[Key, Alert], observed: Observation, now_unix_ms: int, n
     of_tenants = counts.total() - counts[""]
     for problem in _by_priority(observed):
         tenant, lasted_s = problem.tenant, observed.lasted_s(problem.key)
-        if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.timing.fire_s):
+        if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.kind.fire_s):
             continue
         if (counts[tenant] >= OPEN_OF_TENANT_MAX or of_tenants >= OPEN_MAX) if tenant else counts[""] >= OPEN_MAX:
             continue
@@ -171,7 +171,7 @@ def _fire(
             is_urgent = (problem.critical and not alert.severity) or problem.rule not in (None, alert.rule)
             if not is_urgent and 0 <= now_unix_ms - alert.meta.updated_unix_ms < REFRESH_MS_MIN:
                 continue
-        elif observed.lasted_s(problem.key) < problem.timing.fire_s or _cause_is_pending(problem, current, observed):
+        elif observed.lasted_s(problem.key) < problem.kind.fire_s or _cause_is_pending(problem, current, observed):
             continue
         else:
             alert.state, alert.fired_unix_ms = Alert.STATE_FIRING, now_unix_ms
@@ -189,9 +189,7 @@ def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], observed: 
     cause = observed.cause_of(problem)
     if cause is None or current.get(cause.key, Alert()).state == Alert.STATE_FIRING:
         return False
-    return (
-        observed.lasted_s(problem.key) < problem.timing.fire_s + cause.timing.fire_s + GAP_S_MAX
-    )  # it may come and go
+    return observed.lasted_s(problem.key) < problem.kind.fire_s + cause.kind.fire_s + GAP_S_MAX  # it may come and go
 
 
 def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: int) -> None:

@@ -29,6 +29,7 @@ from daemon.state.site_rules import is_any_stretched
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.data_backups_pb2 import BackupTarget
 from proto.faults_pb2 import PlannerFault
 from proto.http_pb2 import Certificate
@@ -95,6 +96,7 @@ class ClusterCheck:
             list(store.table(PlannerFault)),
             is_rehearsal(store),
             context.member.status().lacks_state,
+            list(store.table(Account)),
         )
         found = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
         found += relay_findings(nodes) if is_any_stretched(store) else ()

@@ -14,7 +14,7 @@ from daemon.monitoring.doctor.host_context import HostContext
 from daemon.node.host.description import fairway_version
 from daemon.node.host.listeners import THE_KERNEL
 from daemon.node.host.state_advice import consensus_problem, state_advice
-from daemon.node.host.system import Survey, System
+from daemon.node.host.system import Survey, System, Usage
 from daemon.node.identity.certificates import validity_unix_ms
 from net.network import Network
 from net.probes.plan import SMALL_PACKET_BYTES
@@ -67,12 +67,7 @@ class HostCheck:
             "disks": usage.disks,
             "memory_available_bytes": usage.memory_available_bytes,
             "memory_bytes": usage.memory_bytes,
-            "own_descriptors": usage.own_descriptors,
-            "own_descriptors_max": usage.own_descriptors_max,
-            "descriptors": usage.descriptors,
-            "descriptors_max": usage.descriptors_max,
-            "connections": usage.connections,
-            "connections_max": usage.connections_max,
+            **table_facts(usage),
             "clock_unsynchronised": survey.clock_unsynchronised,
             "restic_missing": survey.restic_missing,
             "other_filters": survey.filters,
@@ -87,6 +82,7 @@ class HostCheck:
             found["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
         else:
             found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._subject)}
+            found["disks"] = [*{disk.device: disk for disk in (*self._subject.disks(), *usage.disks)}.values()]
         return HostFacts(**found)
 
     async def _facts_of_member(self, subject: HostContext) -> dict[str, Any]:
@@ -96,19 +92,15 @@ class HostCheck:
             **alert_facts(subject),
             "volumes": subject.volumes(),
             "containerd_error": subject.runtime.error,
-            "network_error": subject.network_agent.error,
             "drift": [
                 (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
             "path_problems": [each.message for each in self._failing()],
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
-            **_consensus_facts(subject),
             "set_aside": [*map(str, await trio.to_thread.run_sync(damaged.kept_in, subject.identity.folder.parent))],
             "may_go": self._cleanup_advice(),
-            "loops_failing": _loops_failing(subject.leadership),
             "overload": leading.overload() if (leading := subject.leadership and subject.leadership.current) else None,
-            "side_loops_failing": side_loops.failing(),
         }
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_upstreams, upstreams, found)
@@ -146,6 +138,22 @@ def alert_facts(subject: HostContext) -> dict[str, Any]:
         "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
         "renewal_problem": subject.renewal.problem,
         "backup_problem": subject.backups.current_problem() if subject.backups is not None else "",
+        "network_error": subject.network_agent.error,
+        "loops_failing": _loops_failing(subject.leadership),
+        "side_loops_failing": side_loops.failing(),
+        **_consensus_facts(subject),
+    }
+
+
+def table_facts(usage: Usage) -> dict[str, Any]:
+    """Returns the fields of HostFacts that say how full the kernel's tables are."""
+    return {
+        "own_descriptors": usage.own_descriptors,
+        "own_descriptors_max": usage.own_descriptors_max,
+        "descriptors": usage.descriptors,
+        "descriptors_max": usage.descriptors_max,
+        "connections": usage.connections,
+        "connections_max": usage.connections_max,
     }
 
 

@@ -10,6 +10,7 @@ from daemon.agent.usage.samples import VolumeSample
 from daemon.leader.leadership import Leadership
 from daemon.network.sites.agent import TunnelAgent
 from daemon.node.config.sections import Config
+from daemon.node.host.facts import Disk
 from daemon.node.host.system import System
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import Identity
@@ -39,3 +40,4 @@ class HostContext:
     volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last
     tunnel: TunnelAgent | None = None
     config: Config | None = None
+    disks: Callable[[], Sequence[Disk]] = tuple  # as they were sampled last, with those of pools and bind mounts

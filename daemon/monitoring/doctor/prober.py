@@ -42,6 +42,7 @@ class Prober:
         self._reports = reports
         self._period_s = period_s
         self._states: dict[tuple[str, str], PathState] = {}  # (node id, path) -> state
+        self._names: dict[str, str] = {}  # of the hosts of the last round, by node id
         self._sent = metrics.counter("fairway_probes_sent_total", "Probes of other hosts that were sent.", ("path",))
         self._answered = metrics.counter("fairway_probes_answered_total", "Probes that were answered.", ("path",))
         self._latency = metrics.histogram("fairway_probe_seconds", "Round trips of answered probes.", ("path",))
@@ -107,9 +108,11 @@ class Prober:
         self._reports.conditions(SOURCE, self.failing())
 
     def _forget_all_but(self, hosts: Iterable[Host]) -> None:
-        known = {host.node_id for host in hosts}
-        for node_id, path in [key for key in self._states if key[0] not in known]:
+        before, self._names = self._names, {host.node_id: host.name for host in hosts}
+        for node_id, path in [key for key in self._states if key[0] not in self._names]:
             del self._states[node_id, path]
+            for gauge in (self._failing, self._peer_latency):
+                gauge.forget(path, before[node_id])
 
     async def _probe(self, host: Host) -> None:
         if not await self._path(host, UNDERLAY, host.address, SMALL_PACKET_BYTES):

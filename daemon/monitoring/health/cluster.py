@@ -10,7 +10,9 @@ from daemon.monitoring.doctor.findings.route_ca import route_ca_expiry
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Problem, from_finding, host_causes
 from daemon.state.backups import target_problems
+from daemon.state.redundancy import ADD_VOTER_ADVICE, NOT_REDUNDANT, REDUNDANT_VOTERS_MIN
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
 from proto.data_backups_pb2 import BackupTarget
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from spec import alerts as names
@@ -31,12 +33,24 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
             excused=context.any_planned(missing),
             causes=host_causes(missing),
         )
+    elif count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
+        reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
+        yield Problem(names.MAJORITY_AT_RISK, cluster, reason, ADD_VOTER_ADVICE)
     of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
     for target in context.store.table(BackupTarget):
         for problem in target_problems(target, context.now_unix_ms):
             yield Problem(problem.kind, cluster, problem.message, problem.advice)
+
+
+def _should_be_redundant(context: HealthContext) -> bool:
+    """Returns False for a cluster that never had three voters, or that an operator has shrunk in good health."""
+    hosts = len(context.store.table(objects.Node))
+    alerts = (each for each in context.store.table(Alert) if each.meta.name == names.MAJORITY_AT_RISK)
+    if hosts > 1 and any(each.state != Alert.STATE_RESOLVED for each in alerts):
+        return True
+    return context.was_redundant and hosts >= REDUNDANT_VOTERS_MIN
 
 
 def maintenance_problems(run: Maintenance, context: HealthContext) -> Iterator[Problem]:

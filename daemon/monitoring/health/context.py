@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from daemon.monitoring.health.paths import FailingPath, failing_paths
 from daemon.state.cordons import cordons_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
@@ -32,6 +33,11 @@ class HealthContext:
     voters: Mapping[str, bool]
     authorities: tuple[int, int] = (0, 0)
     images: Mapping[str, ImageUpdate] = field(default_factory=dict)
+    was_redundant: bool = False  # at least three hosts have voted in this leader's term
+
+    @cached_property
+    def failing_paths(self) -> Mapping[str, set[FailingPath]]:
+        return failing_paths(self.store)
 
     def node(self, node_id: str) -> objects.Node | None:
         return self.store.get(objects.Node, node_id)

@@ -11,6 +11,7 @@ from daemon.monitoring.doctor.findings.addresses import address_failures
 from daemon.monitoring.doctor.findings.certificates import certificate_expiry
 from daemon.monitoring.doctor.findings.faults import fault_finding
 from daemon.monitoring.doctor.findings.regions import region_finding
+from daemon.monitoring.doctor.findings.tokens import token_expiry
 from daemon.monitoring.health.cluster import cluster_problems, maintenance_problems
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.hosts import host_problems
@@ -18,6 +19,7 @@ from daemon.monitoring.health.problems import Problem, from_finding
 from daemon.monitoring.health.services import service_problems
 from daemon.monitoring.health.volumes import volume_problems
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.faults_pb2 import PlannerFault
 from proto.http_pb2 import Certificate
@@ -45,6 +47,10 @@ def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
             found = maintenance_problems(subject, context)
         case Region():
             found = from_finding(names.REGION_SILENT, subject, region_finding(subject))
+        case Account():
+            ended = subject.expires_unix_ms <= context.now_unix_ms  # its alert stays, but old tokens raise none
+            finding = token_expiry(subject, context.now_unix_ms)
+            found = from_finding(names.TOKEN_EXPIRING, subject, finding, excused=ended)
         case _:
             return []
     worst: dict[str, Problem] = {}
@@ -60,7 +66,8 @@ def problem_of_fault(fault: PlannerFault, subject: Any) -> Problem:
 def is_watched(subject: Any) -> bool:
     """Returns whether the subject can develop a problem through the passing of time alone."""
     if isinstance(subject, objects.Service):
-        return subject.rollout.state == objects.Rollout.STATE_GOING
+        has_work = subject.spec.HasField("schedule") or any(not run.outcome for run in subject.runs)
+        return has_work or subject.rollout.state == objects.Rollout.STATE_GOING
     if isinstance(subject, Maintenance):
         return subject.state == Maintenance.STATE_RUNNING
     return isinstance(subject, objects.Cluster)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from daemon.monitoring.doctor.findings import cluster as doctor
 from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
 from daemon.monitoring.health.problems import Problem, from_symptom
 from daemon.node.host import conditions
 from daemon.state.cordons import OPERATORS, cordons_of
@@ -14,11 +15,11 @@ from daemon.state.tasks import wanted
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from spec import alerts as names
+from spec.words import names_text
 
 DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
 
 _UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
-_HOST_ALERTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # reported by the host itself
 
 
 def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
@@ -43,9 +44,32 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
             causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
             node=name,
         )
+    if lacking := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
+        reason = f"the host gets no tasks: {lacking}"
+        yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=unsure, node=name)
+    yield from _path_problems(node, context)
     for _, symptom in context.symptoms.get(node_id, ()):
-        if symptom.alert in _HOST_ALERTS:
+        if symptom.alert in ALERT_BY_CHECK.values():
             yield from_symptom(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
+
+
+def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
+    paths = [each for each in context.failing_paths.get(node.meta.id, ()) if not context.any_planned([each.peer_id])]
+    if not paths:
+        return
+    blocked = [each for each in paths if each.is_blocked]
+    peers = sorted({context.name_of(each.peer_id) for each in blocked or paths})
+    kinds = ", ".join(sorted({each.kind for each in blocked or paths}))
+    fate = "do not arrive" if blocked else "are often lost"
+    yield Problem(
+        names.PATH_FAILING,
+        node,
+        f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds})",
+        f"`fairway net trace {node.meta.name} {peers[0]}` says which hop fails",
+        critical=bool(blocked),
+        excused=context.any_planned([node.meta.id]),
+        node=node.meta.name,
+    )
 
 
 def _was_filled_by_task(node: objects.Node, context: HealthContext) -> bool:

@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule, Symptom
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
-from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing, timing_of
+from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, AlertKind, kind_of_rule
 
 Key = tuple[str, str]  # the subject's id, and the name of the rule
 
@@ -53,8 +53,8 @@ class Problem:
         return self.subject.meta.id, self.name
 
     @property
-    def timing(self) -> Timing:
-        return DEFAULT_ALERTS[self.name] if self.rule is None else timing_of(self.rule)
+    def kind(self) -> AlertKind:
+        return DEFAULT_ALERTS[self.name] if self.rule is None else kind_of_rule(self.rule)
 
     @property
     def tenant(self) -> str:

@@ -76,6 +76,10 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if stuck := health.stuck_rollout():
         waits = service.rollout.state == objects.Rollout.STATE_GOING
         yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
+    if back := health.automatic_rollback():
+        yield problem(names.ROLLED_BACK, back, critical=False)
+    if overdue := health.overdue_run():
+        yield problem(names.JOB_OVERDUE, overdue, excused=planned, causes=causes)
     if failed := health.failed_run():
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
@@ -147,7 +151,7 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
         problem = from_symptom(service, symptom, context.name_of(node_id), task=task)
         if (rule := rules.get(symptom.alert)) is not None:
             yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
-        elif symptom.alert == names.OOM_KILL:
+        elif symptom.alert in (names.OOM_KILL, names.LOGS_LOST, names.LOGS_UNSENT):
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
             planned, causes = _outside_causes(health, context)

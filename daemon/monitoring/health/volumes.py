@@ -32,6 +32,8 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
             hosts.update(context.away)
         own_size = name == names.VOLUME_FILLING and volume.full
         causes = host_causes(hosts, *(() if own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
+        if name == names.COPY_LAGGING:
+            causes += [(node_id, names.PATH_FAILING) for node_id in sorted(hosts)]
         finding = doctor.volume_finding(volume, each)
         yield from from_finding(name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=home)
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):

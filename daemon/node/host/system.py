@@ -140,6 +140,10 @@ class System:
         places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
         return facts.disks(places if pool else facts.disk_folders(self._config))
 
+    def bind_mount_disks(self, source: str) -> list[Disk]:
+        """Returns the disk of a bind mount's source, unless it is read-only and so may be full. Raises OSError."""
+        return [] if os.statvfs(source).f_flag & os.ST_RDONLY else facts.disks([(Path(source), "bind mount")])
+
     def usage(self, disks: bool = True) -> Usage:
         """Returns the host's resource usage. It cannot hang if `disks` is False."""
         return Usage(

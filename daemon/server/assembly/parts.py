@@ -173,6 +173,7 @@ class Parts:
             lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
             tunnel,
             config,
+            lambda: self.usage.latest.host.disks if self.usage.latest is not None else (),
         )
         self.garbage = GarbageCollector(
             config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms

@@ -13,6 +13,7 @@ from daemon.agent.log_cleanup import LogAgent
 from daemon.node.host.view import HostView
 from daemon.node.ids import new_id
 from proto.host_pb2 import HostItem, HostState
+from runtime.logs import receivers
 from runtime.logs.logs import TaskLogs
 from runtime.model import RuntimeSettings
 
@@ -28,6 +29,9 @@ class Logs:
 
     async def logged_ids(self) -> list[str]:
         return list(await self._logs.ids())
+
+    def is_sending_log(self, task_id: str) -> bool:
+        return self._logs.is_sending(task_id)
 
     async def remove_logs(self, task_id: str) -> None:
         await self._logs.remove(task_id)
@@ -93,6 +97,33 @@ def test_no_log_goes_before_a_leader_has_named_those_to_keep(tmp_path: Path, sta
             view.apply(named())
             await agent._remove_forgotten()
             assert not folder.exists()
+            nursery.cancel_scope.cancel()
+
+    trio.run(body)
+
+
+def test_a_log_stays_until_it_is_sent_or_a_limit_is_reached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_cleanup, "UNSENT_LOGS_MAX", 2)
+    folders = [tmp_path / "logs" / new_id() for _ in range(3)]
+
+    async def body() -> None:
+        async def left_after_a_round() -> list[Path]:
+            await agent._remove_forgotten()
+            return [each for each in folders if each.exists()]
+
+        view = HostView()
+        view.apply(named())
+        async with trio.open_nursery() as nursery:
+            agent = LogAgent(Logs(tmp_path, nursery), view, lambda _: False)
+            for folder in folders:
+                folder.mkdir(parents=True)
+                receivers.keep(folder, receivers.Receiver("journald", {}, {}))
+                left = await left_after_a_round()
+            assert left == folders[1:]
+            receivers.forget(folders[1])
+            assert await left_after_a_round() == folders[2:]
+            monkeypatch.setattr(log_cleanup, "UNSENT_KEPT_S_MAX", 0)
+            assert not await left_after_a_round()
             nursery.cancel_scope.cancel()
 
     trio.run(body)

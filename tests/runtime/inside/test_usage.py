@@ -12,10 +12,10 @@ from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import cgroups as cgroup
 from runtime.errors import NotFound
 from runtime.inside.processes import processes_of
-from runtime.inside.usage import read_counters, read_usage, usage_of
+from runtime.inside.usage import Counters, read_counters, read_usage, usage_of
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
-from tests.runtime.conftest import drive, request_for
+from tests.runtime.conftest import drive, request_for, until
 
 INTERFACES = """Inter-|   Receive                                        |  Transmit
  face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop
@@ -94,5 +94,28 @@ def test_a_container_that_works_is_seen_to(settings: RuntimeSettings, image: Loa
             await processes_of(runtime, request.id)
         assert await usage_of(runtime, [request.id]) == []
         await trio.sleep(0)
+
+    drive(settings, body)
+
+
+@pytest.mark.root
+def test_file_cache_in_use_is_not_unreclaimable_but_tmpfs_is(settings: RuntimeSettings, image: LoadedImage) -> None:
+    script = (
+        "dd if=/dev/zero of=/table bs=1M count=40 conv=fsync; cat /table /table /table >/dev/null; "
+        "dd if=/dev/zero of=/dev/shm/kept bs=1M count=8; sleep 1000"
+    )
+    request = request_for(image, "sh", "-c", script)
+
+    async def body(runtime: Runtime) -> None:
+        def has_both() -> bool:
+            counters = read_counters(runtime.groups, request.id, 0) or Counters()
+            return counters.memory_cache_bytes > 46 << 20 and 7 << 20 < counters.memory_unreclaimable_bytes < 20 << 20
+
+        await runtime.create(request)
+        try:
+            await runtime.start(request.id)
+            await until(has_both)
+        finally:
+            await runtime.delete(request.id)
 
     drive(settings, body)

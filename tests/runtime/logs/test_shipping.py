@@ -12,11 +12,16 @@ from pathlib import Path
 import pytest
 import trio
 
+from daemon.monitoring.alerts.log_shipping import shipping_symptoms
+from daemon.node.host.view import HostView
 from lab import debian_packages
 from proto import objects_pb2
+from proto.host_pb2 import HostItem, HostState
 from proto.rules import log_receivers
 from runtime.logs import shipping as log_shipping
+from runtime.logs.files import LogFiles
 from runtime.logs.logs import TaskLogs
+from runtime.logs.reader import Position, is_gap, read_batch
 from runtime.model import ContainerRequest, RuntimeSettings
 from tests.runtime.conftest import until
 from tests.runtime.log_receivers import Received, certificate, datagram_server, otlp_server, stream_server
@@ -248,3 +253,41 @@ def test_a_receiver_that_is_away_gets_all_from_the_next_daemon_and_the_log_says_
         told = [text for text in syslog_texts(received) if text.startswith(b"line")]
         assert told == numbered(0, 60).splitlines()
         with_task(tmp_path, "syslog", options, last)
+
+
+def test_lines_that_wait_for_a_receiver_or_are_lost_to_it_become_symptoms(tmp_path: Path) -> None:
+    view, frontend = HostView(), objects_pb2.Frontend(service_id="id", tenant="default", app="shop", service="web")
+    view.apply(HostState(complete=True, put=[HostItem(key="frontend/id", frontend=frontend)]))
+
+    async def body(logs: TaskLogs, writer: int) -> None:
+        def symptoms() -> list[tuple[str, str]]:
+            return [(each.alert, each.subject_id) for each in shipping_symptoms(logs.shipping, view)]
+
+        os.write(writer, b"one\n")
+        os.close(writer)
+        await until(lambda: symptoms() == [("logs-unsent", "id")])
+        assert logs.is_sending(TASK)
+        await logs.remove(TASK)
+        await until(lambda: symptoms() == [("logs-lost", "id")])
+
+    with otlp_server() as (port, received):
+        received.refusing = 1000
+        with_task(tmp_path, "otlp", {"otlp-endpoint": f"http://127.0.0.1:{port}"}, body)
+
+
+@pytest.mark.parametrize("files_max", [1, 2, 3])
+@pytest.mark.parametrize("written", [1, 2, 3, 8])
+def test_a_gap_is_reported_if_a_whole_file_is_lost_and_never_without_a_loss(
+    tmp_path: Path, files_max: int, written: int
+) -> None:
+    record = b"2026-01-01T00:00:00.000000000Z out line\n"
+    files = LogFiles(tmp_path, 2 * len(record), files_max)
+    files.append(record)
+    position, count, gaps = Position(1, len(record)), 0, 0
+    for _ in range(2 * written):
+        files.append(record)
+    files.close()
+    while (batch := read_batch(tmp_path, position))[1] != position:
+        gaps += is_gap(tmp_path, position, batch[1], bool(batch[0]))
+        position, count = batch[1], count + len(batch[0])
+    assert bool(gaps) == (count < 2 * written and (files_max, written) != (1, 1))

@@ -18,6 +18,7 @@ from daemon.monitoring.doctor.findings.faults import fault_findings
 from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
 from daemon.monitoring.doctor.findings.rehearsal import rehearsal_finding
 from daemon.monitoring.doctor.findings.services import ServiceHealth
+from daemon.monitoring.doctor.findings.tokens import token_findings
 from daemon.monitoring.doctor.findings.zones import zone_findings
 from daemon.node.host.conditions import (
     BLOCKING,
@@ -33,6 +34,7 @@ from daemon.state.constraint_violations import misplaced
 from daemon.state.tasks import alive, kept
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.control_pb2 import RaftStatusReply
 from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, ExamineReply, Finding
@@ -77,6 +79,7 @@ CHECKS = (
     "backups",
     "maintenance",
     "planners",
+    "tokens",
 )
 
 
@@ -110,6 +113,7 @@ class ClusterFacts:
     faults: Sequence[PlannerFault] = ()
     rehearsal: bool = False  # what a rehearsal suppresses is not a fault
     lacks_state: bool = False  # the voter that was asked; its own finding says what to do
+    accounts: Sequence[Account] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
@@ -129,6 +133,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_encryption(facts),
         *_webhooks(facts),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
+        *token_findings(facts.accounts, facts.now_unix_ms),
         *_volumes(facts),
         *backup_findings(facts.backup_targets, facts.now_unix_ms),
         *coverage_findings(facts.volumes, facts.services, facts.tasks, facts.backup_targets),

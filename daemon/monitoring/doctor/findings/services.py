@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, shown_note, warning
+from daemon.monitoring.doctor.findings.jobs import why_overdue
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
@@ -21,6 +22,7 @@ RECENT_MS = 600_000  # for how long a crash counts
 LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent one has followed it
 CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
 ROLLOUT_STALLED_MS_MAX = 900_000
+ROLLED_BACK_MS_MAX = 86_400_000  # for how long a rollback is reported, unless a deploy follows
 OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
 
 
@@ -63,8 +65,10 @@ class ServiceHealth:
             yield (error if self.is_down else warning)("disk", stopped.message, stopped.advice)
             if all(map(is_disk_stopped, self.unready)):
                 return
-        if (failed := self.failed_run()) is not None:
-            yield warning("services", f"job {name}: {failed.message}", failed.advice)
+        for trouble in filter(None, (self.failed_run(), self.overdue_run())):
+            yield warning("services", f"job {name}: {trouble.message}", trouble.advice)
+        if (back := self.automatic_rollback()) is not None:
+            yield shown_note("services", f"{name}: {back.message}", back.advice)
         if (short := self.shortfall()) is not None:
             yield (error if self.is_down else warning)("services", f"{name}: {short.message}", short.advice)
         for trouble in filter(None, (self.oom_kill() or self.restart_loop(), self.stuck_rollout())):
@@ -127,6 +131,28 @@ class ServiceHealth:
             f"its last run, {runs[-1].number}, has failed ({runs[-1].message})",
             "`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again",
             max(failed, key=age_key, default=None),
+        )
+
+    def overdue_run(self) -> ServiceProblem | None:
+        if self.service.spec.job.once or not (why := why_overdue(self.service, self.tasks, self.now_unix_ms)):
+            return None
+        oldest = min(filter(alive, self.tasks), key=age_key, default=None)
+        return self._trouble(why, "`fairway ps -a {name}` and `fairway logs {name}` say more", oldest)
+
+    def automatic_rollback(self) -> ServiceProblem | None:
+        """Reports that the cluster took a version back. Only its own rollbacks have a message and no actor."""
+        rollout = self.service.rollout
+        if not (rollout.back_to and rollout.message) or rollout.actor or rollout.generation != self.service.generation:
+            return None
+        if self.now_unix_ms - rollout.started_unix_ms > ROLLED_BACK_MS_MAX:
+            return None
+        left = [task for task in self.tasks if task.generation == rollout.generation - 1]
+        if any(map(is_disk_stopped, left)):  # `disk_stop` has told of it
+            return None
+        return self._trouble(
+            f"its new version was rolled back to revision {rollout.back_to}: {rollout.message}",
+            "see `fairway logs {name}`, and deploy a corrected version",
+            max(filter(_crashed, left), key=age_key, default=None),
         )
 
     def stuck_rollout(self) -> ServiceProblem | None:

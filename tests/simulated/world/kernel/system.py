@@ -48,6 +48,8 @@ class SimulatedSystem:
         self.disk_used_bytes = 10 << 30
         self.disk_read_only = False
         self.disk_error = ""
+        self.other_disks: dict[str, Disk] = {}  # by the source of a bind mount
+        self.silent_name_servers: Collection[str] = ()
         self.pending_updates: list[str] = []
         self.reboot_needed: list[str] = []  # reasons, until the next boot
         self.shutting_down = False
@@ -122,6 +124,9 @@ class SimulatedSystem:
     def disks(self, pool: str = "") -> list[Disk]:
         return self.usage().disks
 
+    def bind_mount_disks(self, source: str) -> list[Disk]:
+        return [self.other_disks[source]] if source in self.other_disks else self.disks()
+
     def usage(self, disks: bool = True) -> Usage:
         state, free_bytes = self._host.config.host.state_folder, self.disk_bytes - self.disk_used_bytes
         disk = Disk(str(state), "state", free_bytes, self.disk_bytes, INODES, INODES, state.stat().st_dev)
@@ -146,7 +151,7 @@ class SimulatedSystem:
 
     async def silent_upstreams(self, servers: Sequence[str]) -> list[str]:
         await trio.lowlevel.checkpoint()
-        return []
+        return [each for each in servers if each in self.silent_name_servers]
 
     def packages_stamp(self) -> tuple[int, ...]:
         return (hash((*self.pending_updates, None, *self.reboot_needed)),)

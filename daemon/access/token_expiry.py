@@ -1,0 +1,27 @@
+"""Decides when to warn that a program's token expires, for the cluster and for the token's user. Pure."""
+
+from __future__ import annotations
+
+from proto.accounts_pb2 import Account
+from spec.words import utc_text
+
+NOTICE_MS_MAX = 14 * 86_400_000
+NOTICE_SHARE_MAX = 1 / 3  # of its lifetime
+LIFETIME_MS_MIN = 12 * 3_600_000  # a token with a shorter life is meant to expire
+
+
+def expiry_notice(account: Account, now_unix_ms: int) -> str:
+    """Returns a message if the account is a token that expires soon or has expired, and otherwise ""."""
+    lifetime_ms = account.expires_unix_ms - account.meta.created_unix_ms
+    if account.kind != Account.KIND_TOKEN or account.revoked_unix_ms or lifetime_ms < LIFETIME_MS_MIN:
+        return ""
+    if account.expires_unix_ms - now_unix_ms > min(NOTICE_MS_MAX, lifetime_ms * NOTICE_SHARE_MAX):
+        return ""
+    return f"the token {account.meta.name} is valid only until {utc_text(account.expires_unix_ms)}"
+
+
+def renewal_advice(account: Account) -> str:
+    return (
+        "give its users a new one from `fairway auth token create`, "
+        f"and then run `fairway auth revoke {account.meta.name}`"
+    )

@@ -1,0 +1,35 @@
+"""Reports the services whose log lines wait for their receiver, or will never reach it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import trio
+
+from daemon.node.host.view import HostView
+from proto.alerts_pb2 import Symptom
+from runtime.logs.shipping import LogShipping
+from spec.alerts import LOGS_LOST, LOGS_UNSENT
+from spec.app import DEFAULT_TENANT
+
+LOSS_REPORTED_S = 600.0
+ADVICE = "check the receiver; a larger `max-size` or `max-file` under `logging.options` keeps more lines meanwhile"
+
+
+def shipping_symptoms(shipping: LogShipping, view: HostView) -> Iterator[Symptom]:
+    """Names neither address nor error: viewers see alerts, and either may hold a secret."""
+    recent = (each for each in shipping.losses.values() if trio.current_time() - each.at_s < LOSS_REPORTED_S)
+    found = [(LOGS_LOST, each.receiver, each.reason) for each in recent]
+    found += [(LOGS_UNSENT, each.receiver, "the receiver takes no lines") for each in shipping.shipments if each.error]
+    service_ids = _service_ids(view) if found else {}
+    for alert, receiver, reason in found:
+        if service_id := service_ids.get(receiver.service):
+            yield Symptom(alert=alert, subject_id=service_id, reason=f"{receiver.driver}: {reason}", advice=ADVICE)
+
+
+def _service_ids(view: HostView) -> dict[tuple[str, ...], str]:
+    frontends = (item.frontend for _, item in view.items_of("frontend"))
+    return {
+        **{(each.tenant or DEFAULT_TENANT, each.app, each.service): each.service_id for each in frontends},
+        **{(each.meta.tenant or DEFAULT_TENANT, each.app, each.service): each.service_id for each in view.tasks},
+    }

@@ -1,0 +1,55 @@
+"""Decides whether a job is overdue: it cannot start, hangs, or never gets to finish. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from daemon.leader.orchestration.services.job_runs import going, schedule_of
+from daemon.state.tasks import alive, assigned
+from proto import objects_pb2 as objects
+from spec.words import utc_text
+
+LATE_MS_MIN = 180_000
+DEPENDENCY_WAIT_MS_MAX = 900_000
+SLOWER_FACTOR_MAX = 2  # than its longest run that succeeded
+
+
+def why_overdue(service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> str:
+    """Returns why the job is overdue, or "" if it is not."""
+    for run in going(service):
+        if why := _cannot_start(service, run, tasks, now_unix_ms) or _hangs(service, run, now_unix_ms):
+            return why
+    if not service.spec.HasField("schedule"):
+        return ""
+    if 0 < service.next_run_unix_ms < now_unix_ms - LATE_MS_MIN:
+        return f"its start at {utc_text(service.next_run_unix_ms)} has not happened"
+    if len(service.runs) > 1:
+        before, last = service.runs[-2:]
+        replaced = before.outcome == objects.JobRun.OUTCOME_STOPPED and before.generation == last.generation
+        if replaced and before.moment_unix_ms and last.moment_unix_ms and not last.outcome:
+            return f"run {before.number} was stopped unfinished, because the next one was due"
+    return ""
+
+
+def _cannot_start(
+    service: objects.Service, run: objects.JobRun, tasks: Sequence[objects.Task], now_unix_ms: int
+) -> str:
+    waiting = [task for task in tasks if task.run == run.number and alive(task)]
+    limit_ms = DEPENDENCY_WAIT_MS_MAX if service.spec.depends_on else LATE_MS_MIN
+    if not waiting or any(assigned(task) or now_unix_ms - task.meta.created_unix_ms < limit_ms for task in waiting):
+        return ""
+    return f"run {run.number} cannot start: {waiting[0].status.message or 'it has no host'}"
+
+
+def _hangs(service: objects.Service, run: objects.JobRun, now_unix_ms: int) -> str:
+    """Reports a run that has outlasted the next scheduled start, unless earlier runs took about as long."""
+    good = (each for each in service.runs if each.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
+    usual_ms = max((each.finished_unix_ms - each.started_unix_ms for each in good), default=0)
+    is_slow = now_unix_ms - run.started_unix_ms >= max(LATE_MS_MIN, SLOWER_FACTOR_MAX * usual_ms)
+    if not is_slow or not service.spec.HasField("schedule") or (cron := schedule_of(service)) is None:
+        return ""
+    if (due_unix_ms := cron.next_after(run.started_unix_ms)) is None or due_unix_ms > now_unix_ms:
+        return ""
+    skips = service.spec.schedule.overlap == objects.Schedule.OVERLAP_FORBID
+    effect = "so later starts are skipped" if skips else "though the next one is due"
+    return f"run {run.number} of {utc_text(run.started_unix_ms)} has not finished, {effect}"
