@@ -35,6 +35,34 @@ ALERT_SEVERITY_WARNING: AlertSeverity.ValueType  # 0
 ALERT_SEVERITY_CRITICAL: AlertSeverity.ValueType  # 1
 Global___AlertSeverity: _TypeAlias = AlertSeverity  # noqa: Y015
 
+class _HealthState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _HealthStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealthState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    HEALTH_STATE_HEALTHY: _HealthState.ValueType  # 0
+    HEALTH_STATE_WARNING: _HealthState.ValueType  # 1
+    """it works, and needs attention"""
+    HEALTH_STATE_STARTING: _HealthState.ValueType  # 2
+    """new tasks are on their way, and none has failed"""
+    HEALTH_STATE_DEGRADED: _HealthState.ValueType  # 3
+    HEALTH_STATE_DOWN: _HealthState.ValueType  # 4
+
+class HealthState(_HealthState, metaclass=_HealthStateEnumTypeWrapper):
+    """---- what is wrong now, whether or not it has become an alert -----------------------------------------
+    an object has the highest of its problems
+    """
+
+HEALTH_STATE_HEALTHY: HealthState.ValueType  # 0
+HEALTH_STATE_WARNING: HealthState.ValueType  # 1
+"""it works, and needs attention"""
+HEALTH_STATE_STARTING: HealthState.ValueType  # 2
+"""new tasks are on their way, and none has failed"""
+HEALTH_STATE_DEGRADED: HealthState.ValueType  # 3
+HEALTH_STATE_DOWN: HealthState.ValueType  # 4
+Global___HealthState: _TypeAlias = HealthState  # noqa: Y015
+
 @_typing.final
 class Alert(_message.Message):
     """One occurrence of a problem. It only moves forward: a problem that comes back is a new alert with a new id."""
@@ -342,6 +370,134 @@ class RemoveSilenceReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveSilenceReply: _TypeAlias = RemoveSilenceReply  # noqa: Y015
+
+@_typing.final
+class CurrentProblem(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
+    SUBJECT_KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    SUBJECT_ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    CAUSES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """of the alert that it raises if it lasts; 2 to 9 are as in Alert"""
+    tenant: _builtins.str
+    app: _builtins.str
+    subject_kind: _builtins.str
+    subject: _builtins.str
+    subject_id: _builtins.str
+    reason: _builtins.str
+    advice: _builtins.str
+    task_id: _builtins.str
+    state: Global___HealthState.ValueType
+    @_builtins.property
+    def causes(self) -> _containers.RepeatedCompositeFieldContainer[Global___CurrentProblem]:
+        """that the caller may see, from the nearest to the root"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        tenant: _builtins.str = ...,
+        app: _builtins.str = ...,
+        subject_kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        subject_id: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        advice: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        state: Global___HealthState.ValueType = ...,
+        causes: _abc.Iterable[Global___CurrentProblem] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "causes", b"causes", "name", b"name", "reason", b"reason", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "task_id", b"task_id", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CurrentProblem: _TypeAlias = CurrentProblem  # noqa: Y015
+
+@_typing.final
+class ListProblemsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    """a task, service, app, node or volume, tried in this order; empty: all"""
+    def __init__(
+        self,
+        *,
+        target: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProblemsRequest: _TypeAlias = ListProblemsRequest  # noqa: Y015
+
+@_typing.final
+class ListProblemsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AppStatesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: Global___HealthState.ValueType
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___HealthState.ValueType = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_COUNT_FIELD_NUMBER: _builtins.int
+    TARGET_KIND_FIELD_NUMBER: _builtins.int
+    APP_STATES_FIELD_NUMBER: _builtins.int
+    left_out_count: _builtins.int
+    target_kind: _builtins.str
+    """"service" (also for a task), "app", "node" or "volume" """
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___CurrentProblem]:
+        """the worst first, at most 500"""
+
+    @_builtins.property
+    def app_states(self) -> _containers.ScalarMap[_builtins.str, Global___HealthState.ValueType]:
+        """by TENANT/APP, also of the problems that are left out; absent: healthy"""
+
+    def __init__(
+        self,
+        *,
+        problems: _abc.Iterable[Global___CurrentProblem] | None = ...,
+        left_out_count: _builtins.int = ...,
+        target_kind: _builtins.str = ...,
+        app_states: _abc.Mapping[_builtins.str, Global___HealthState.ValueType] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_states", b"app_states", "left_out_count", b"left_out_count", "problems", b"problems", "target_kind", b"target_kind"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProblemsReply: _TypeAlias = ListProblemsReply  # noqa: Y015
 
 @_typing.final
 class AlertSettings(_message.Message):

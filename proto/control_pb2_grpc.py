@@ -1283,6 +1283,11 @@ class ControlStub:
                 request_serializer=proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
                 response_deserializer=proto_dot_budgets__api__pb2.RebalanceReply.FromString,
                 _registered_method=True)
+        self.ListProblems = channel.unary_unary(
+                '/fairway.v1.Control/ListProblems',
+                request_serializer=proto_dot_alerts__pb2.ListProblemsRequest.SerializeToString,
+                response_deserializer=proto_dot_alerts__pb2.ListProblemsReply.FromString,
+                _registered_method=True)
         self.ListAlerts = channel.unary_unary(
                 '/fairway.v1.Control/ListAlerts',
                 request_serializer=proto_dot_alerts__pb2.ListAlertsRequest.SerializeToString,
@@ -2157,6 +2162,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListProblems(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListAlerts(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2863,6 +2874,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Rebalance,
                     request_deserializer=proto_dot_budgets__api__pb2.RebalanceRequest.FromString,
                     response_serializer=proto_dot_budgets__api__pb2.RebalanceReply.SerializeToString,
+            ),
+            'ListProblems': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProblems,
+                    request_deserializer=proto_dot_alerts__pb2.ListProblemsRequest.FromString,
+                    response_serializer=proto_dot_alerts__pb2.ListProblemsReply.SerializeToString,
             ),
             'ListAlerts': grpc.unary_unary_rpc_method_handler(
                     servicer.ListAlerts,
@@ -6442,6 +6458,33 @@ class Control:
             '/fairway.v1.Control/Rebalance',
             proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
             proto_dot_budgets__api__pb2.RebalanceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProblems(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListProblems',
+            proto_dot_alerts__pb2.ListProblemsRequest.SerializeToString,
+            proto_dot_alerts__pb2.ListProblemsReply.FromString,
             options,
             channel_credentials,
             insecure,

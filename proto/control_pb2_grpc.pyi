@@ -544,6 +544,7 @@ class ControlStub:
     Disallow: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]
     Rebalance: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    ListProblems: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.ListProblemsRequest, _alerts_pb2.ListProblemsReply]
     ListAlerts: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.ListAlertsRequest, _alerts_pb2.ListAlertsReply]
     CreateSilence: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.CreateSilenceRequest, _alerts_pb2.CreateSilenceReply]
     RemoveSilence: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.RemoveSilenceRequest, _alerts_pb2.RemoveSilenceReply]
@@ -732,6 +733,7 @@ class ControlAsyncStub(ControlStub):
     Disallow: _aio.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]  # type: ignore[assignment]
     Rebalance: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]  # type: ignore[assignment]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    ListProblems: _aio.UnaryUnaryMultiCallable[_alerts_pb2.ListProblemsRequest, _alerts_pb2.ListProblemsReply]  # type: ignore[assignment]
     ListAlerts: _aio.UnaryUnaryMultiCallable[_alerts_pb2.ListAlertsRequest, _alerts_pb2.ListAlertsReply]  # type: ignore[assignment]
     CreateSilence: _aio.UnaryUnaryMultiCallable[_alerts_pb2.CreateSilenceRequest, _alerts_pb2.CreateSilenceReply]  # type: ignore[assignment]
     RemoveSilence: _aio.UnaryUnaryMultiCallable[_alerts_pb2.RemoveSilenceRequest, _alerts_pb2.RemoveSilenceReply]  # type: ignore[assignment]
@@ -1703,6 +1705,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_budgets_api_pb2.RebalanceReply, _abc.Awaitable[_budgets_api_pb2.RebalanceReply]]:
         """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+
+    @_abc_1.abstractmethod
+    def ListProblems(
+        self,
+        request: _alerts_pb2.ListProblemsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_alerts_pb2.ListProblemsReply, _abc.Awaitable[_alerts_pb2.ListProblemsReply]]: ...
 
     @_abc_1.abstractmethod
     def ListAlerts(

@@ -21,14 +21,14 @@ class StoreView(Store):
     def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
         self.unfiltered = unfiltered(store)
         self.named = named or self
-        self._show = show
+        self.show = show
 
     @property
     def revision(self) -> int:  # type: ignore[override]
         return self.unfiltered.revision
 
     def table(self, message: type[M]) -> Table[M]:
-        return _TableView(self.unfiltered.table(message), self._show)
+        return _TableView(self.unfiltered.table(message), self.show)
 
     async def changed(self, since_revision: int) -> int:
         return await self.unfiltered.changed(since_revision)
@@ -42,6 +42,11 @@ def unfiltered(store: Store) -> Store:
 def caller_view(store: Store) -> Store:
     """Returns the objects that a request may name. A plan sees more: all that its change could affect."""
     return store.named if isinstance(store, StoreView) else store
+
+
+def would_show(store: Store, message: Message) -> bool:
+    """Returns whether the reader of `store` could see this object if it were stored."""
+    return not isinstance(store, StoreView) or store.show(message) is not None
 
 
 class _TableView(Table[M]):

@@ -235,9 +235,9 @@ APPS: tuple[Command, ...] = (
     Command(
         "why",
         "cli.commands.why:why",
-        "Explain why tasks are pending, node by node, and what would help.",
-        ("fairway why web.3", "fairway why shop/web", "fairway why shop/web -o json"),
-        (option("target", metavar="TASK|SERVICE"), OUTPUT),
+        "Explain what is wrong, what causes it, and what would help. Default: all problems.",
+        ("fairway why", "fairway why web.3", "fairway why host-2", "fairway why shop/web -o json"),
+        (option("target", metavar="TASK|SERVICE|APP|NODE|VOLUME", nargs="?", default=""), OUTPUT),
         method="ListApps",
     ),
     Command(

@@ -13,6 +13,7 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, p
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.problems import app_state, problems_if_known, summaries
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
 from cli.targets import list_apps
@@ -20,6 +21,8 @@ from proto import control_pb2, objects_pb2
 from proto.faults_pb2 import PlannerFault
 from proto.rules.faults import fault_message
 from proto.rules.metadata import ALL_TENANTS
+
+_SHOWN = ("below-replicas", "planner-failing")  # spec/alerts.py has these names, but is slow to load
 
 
 class Listing(NamedTuple):
@@ -31,12 +34,13 @@ class Listing(NamedTuple):
 def ls(options: argparse.Namespace) -> int:
     cluster = connect(options)
     apps = list_apps(cluster)
+    known = problems_if_known(cluster) if apps and not options.quiet and options.output != "json" else None
     now = time.time_ns() // 1_000_000
     code = output.print_list(
         options,
         apps,
         lambda view: view.app.meta.name,
-        ("APP", "SERVICES", "TASKS", "JOBS", "DEPLOYS", "CHANGED"),
+        ("APP", "SERVICES", "TASKS", "JOBS", "DEPLOYS", "CHANGED", "STATE"),
         lambda view: (
             view.app.meta.name,
             str(view.service_count),
@@ -44,6 +48,7 @@ def ls(options: argparse.Namespace) -> int:
             f"{view.job_done_count}/{view.job_count}" if view.job_count else "-",
             str(view.app.generation),
             words.age(view.app.meta.updated_unix_ms, now),
+            app_state(view, known),
         ),
         lambda view: view.app.meta.tenant,
     )
@@ -65,11 +70,21 @@ def ps(options: argparse.Namespace) -> int:
     listing = find_tasks(options, cluster)
     show_tasks(options, listing)
     if not options.quiet and options.output != "json":
+        _mention_problems(cluster, listing)
         if not options.node:
             _show_other_regions(options, cluster)
         if not listing.tasks and not options.targets and not wants_summary(options, 0):
             _mention_other_tenants(options, cluster, list_apps(cluster))
     return EXIT_OK
+
+
+def _mention_problems(cluster: Cluster, listing: Listing) -> None:
+    """Warns of the listed services' problems, except those that the table and its faults show."""
+    listed = {task.service_id for task in listing.tasks}
+    if listed and (known := problems_if_known(cluster)) is not None:
+        sys.stdout.flush()
+        for line in summaries(each for each in known.problems if each.subject_id in listed and each.name not in _SHOWN):
+            output.warn(line)
 
 
 def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:

@@ -19,6 +19,7 @@ from cli.printing import output, words
 from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from cli.printing.regions import print_peers
+from cli.problems import problems_if_known, summaries
 from cli.regions import peers_if_known
 from proto import control_pb2, leaving_pb2, objects_pb2
 from proto.alerts_pb2 import Alert
@@ -171,9 +172,19 @@ def status(options: argparse.Namespace) -> int:
         output.print_json(plain_status(reply, nodes, alerts, host))
         return EXIT_OK
     print_status(options, reply, nodes, alerts, host)
+    _print_other_problems(cluster, alerts)
     if reply.cluster.region:
         print_peers(peers_if_known(cluster))
     return EXIT_OK
+
+
+def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
+    """Prints the problems whose alert does not fire: they are new, planned or ignored."""
+    known, shown = problems_if_known(cluster), {(each.subject_id, each.meta.name) for each in alerts}
+    if known is not None and (
+        lines := summaries(each for each in known.problems if (each.subject_id, each.name) not in shown)
+    ):
+        print("\nProblems without an alert; `fairway why` explains them:", *lines, sep="\n  ")
 
 
 def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView], list[Alert]]:

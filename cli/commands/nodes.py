@@ -16,6 +16,7 @@ from cli.feature_level import require_level
 from cli.printing import devices as device_lines
 from cli.printing import output, words
 from cli.printing.output import print_details
+from cli.problems import problems_if_known
 from cli.progress.live import Live
 from cli.progress.stages import drain_progress
 from cli.progress.tasks import WaitedTooLong, watch_tasks
@@ -27,7 +28,10 @@ REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
 
 def ls(options: argparse.Namespace) -> int:
-    nodes = all_nodes(connect(options, all_tenants=True), "list nodes")
+    cluster = connect(options, all_tenants=True)
+    nodes = all_nodes(cluster, "list nodes")
+    if not options.quiet and options.output != "json":
+        _name_problems(cluster, nodes)
     if wants_summary(options, len(nodes)):
         summarise_nodes(nodes)
     elif options.quiet:
@@ -37,6 +41,14 @@ def ls(options: argparse.Namespace) -> int:
     else:
         print_nodes(nodes, wide=options.output == "wide")
     return EXIT_OK
+
+
+def _name_problems(cluster: Cluster, nodes: Sequence[control_pb2.NodeView]) -> None:
+    """Gives each node that has no message of its own the name of its worst problem."""
+    by_id, known = {view.node.meta.id: view.node for view in nodes}, problems_if_known(cluster)
+    for problem in known.problems if known is not None else ():
+        if (node := by_id.get(problem.subject_id)) is not None and not _message(node):
+            node.state_message = f"{problem.name}; see: fairway why {node.meta.name}"
 
 
 def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:

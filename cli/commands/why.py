@@ -1,4 +1,4 @@
-"""`why`: what keeps tasks from running, host by host."""
+"""`why`: the problems of an object with their causes, and what keeps its tasks from running."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from cli.connection import connect
 from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.printing.scaling import scaling_words
+from cli.problems import print_problems, read_problems
 from proto import objects_pb2, why_pb2
 
 _NAMES_SHOWN_MAX = 5
@@ -17,29 +18,40 @@ _STOPS_SAID_MAX = 3  # in the reason, by name
 
 
 def why(options: argparse.Namespace) -> int:
-    request = why_pb2.WhyRequest(target=options.target)
-    reply = _ask(options, request)
+    cluster, reply = connect(options), why_pb2.WhyReply()
+    known = read_problems(cluster, options.target)
+    if has_tasks := known is None or known.target_kind == "service":
+        reply = cluster.read(f"explain {options.target}").Why(why_pb2.WhyRequest(target=options.target))
+    problems = known.problems if known is not None else ()
     if options.output == "json":
-        output.print_json(output.plain(reply))
+        output.print_json({**output.plain(reply), "problems": [output.plain(each) for each in problems]})
         return EXIT_OK
+    if has_tasks:
+        _print_tasks(options.target, reply)
+        if problems:
+            print()
+    elif not problems:
+        print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
+    print_problems(problems)
+    if known is not None and known.left_out_count:
+        print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a node")
+    return EXIT_OK
+
+
+def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
     for scaled in reply.scaled:
         now_unix_ms = time.time_ns() // 1_000_000
         print(
             f"{scaled.service}: {scaling_words(scaled.replicas, scaled.autoscale, scaled.autoscaling, now_unix_ms)}\n"
         )
     if not reply.tasks:
-        print(f"no task of {options.target} is wanted")
+        print(f"no task of {target} is wanted")
     for number, task in enumerate(reply.tasks):
         if number:
             print()
         _print_task(task)
     if reply.left_out_count:
         print(f"\n{words.plural(reply.left_out_count, 'more pending task')} not looked at; name a task to ask about it")
-    return EXIT_OK
-
-
-def _ask(options: argparse.Namespace, request: why_pb2.WhyRequest) -> why_pb2.WhyReply:
-    return connect(options).read(f"explain {request.target}").Why(request)
 
 
 def _print_task(task: why_pb2.WhyTask) -> None:

@@ -11,6 +11,7 @@ from daemon.monitoring.alerts.controller import AlertController, alert_metrics
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.host_metrics import HostMetrics
 from daemon.monitoring.events.gaps import fill_gaps
+from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.monitoring.history.agent import HistoryAgent
 from daemon.monitoring.history.archive import Archive
 from daemon.monitoring.history.gathering import Gatherer
@@ -31,6 +32,7 @@ from daemon.server.api.control.doctor import ControlDoctor
 from daemon.server.api.control.events import ControlEvents
 from daemon.server.api.control.history import ControlHistory
 from daemon.server.api.control.images import ControlImageUpdates
+from daemon.server.api.control.problems import ControlProblems
 from daemon.server.api.control.summaries import ControlSummaries
 from daemon.server.api.control.webhooks import ControlWebhooks
 from daemon.server.api.host.doctor import DoctorApi
@@ -87,9 +89,10 @@ def alerts(parts: Parts) -> Iterator[Feature]:
     if (own := parts.voter_parts) is not None:
         voter = own.context
         updates = ImageUpdates(voter, own.pulls)
+        trackers = HealthTrackers(voter, lambda: updates.of_services)
         yield Feature(
-            leader_loops=lambda leading: [AlertController(voter, leading, lambda: updates.of_services).loop()],
-            control_handlers=[ControlAlerts()],
+            leader_loops=lambda leading: [AlertController(voter, trackers.of(leading)).loop()],
+            control_handlers=[ControlAlerts(), ControlProblems(trackers)],
             metrics=[partial(alert_metrics, voter)],
         )
         yield Feature(leader_loops=lambda _: [updates.loop()], control_handlers=[ControlImageUpdates(updates)])

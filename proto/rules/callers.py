@@ -88,7 +88,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "ListRegions", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
         # Viewers
-        **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
+        **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListProblems ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", Runs.CURRENT_VOTER),

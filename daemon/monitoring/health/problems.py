@@ -9,10 +9,21 @@ from typing import Any
 from daemon.state.history import kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule, Symptom
+from proto.alerts_pb2 import (
+    ALERT_SEVERITY_CRITICAL,
+    ALERT_SEVERITY_WARNING,
+    HEALTH_STATE_DEGRADED,
+    HEALTH_STATE_DOWN,
+    HEALTH_STATE_STARTING,
+    HEALTH_STATE_WARNING,
+    Alert,
+    AlertRule,
+    HealthState,
+    Symptom,
+)
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
-from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, AlertKind, kind_of_rule
+from spec.alerts import BELOW_REPLICAS, DEFAULT_ALERTS, HOST_DOWN, AlertKind, kind_of_rule
 
 Key = tuple[str, str]  # the subject's id, and the name of the rule
 
@@ -47,6 +58,8 @@ class Problem:
     node: str = ""
     log_lines: Sequence[str] = ()
     rule: AlertRule | None = None  # None: a default alert
+    starting: bool = False  # it is excused because a new version is on its way
+    ignored: bool = False  # its service wants no alert for it; commands show it all the same
 
     @property
     def key(self) -> Key:
@@ -55,6 +68,15 @@ class Problem:
     @property
     def kind(self) -> AlertKind:
         return DEFAULT_ALERTS[self.name] if self.rule is None else kind_of_rule(self.rule)
+
+    @property
+    def state(self) -> HealthState.ValueType:
+        """Returns the state that this problem gives its subject."""
+        if self.starting:
+            return HEALTH_STATE_STARTING
+        if self.critical and self.name in (HOST_DOWN, BELOW_REPLICAS):
+            return HEALTH_STATE_DOWN
+        return HEALTH_STATE_DEGRADED if self.critical or self.kind.harms else HEALTH_STATE_WARNING
 
     @property
     def tenant(self) -> str:

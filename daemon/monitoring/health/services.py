@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Key, Problem, from_symptom, host_causes
+from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
+from daemon.state.dependencies import waits_for
 from daemon.state.services import volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
+from daemon.state.tenants import advice_on
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings
 from proto.image_updates_pb2 import ImageUpdate
@@ -36,7 +40,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
         return
     found = list(_of_tasks(health, context))
     found += list(_reported_of_service(health, found, context))
-    yield from (each for each in found if each.name not in service.spec.alerts.ignored)
+    yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
     if service.spec.alerts.outdated_image:
         yield from _of_image(service, context.images.get(service.meta.id))
 
@@ -72,7 +76,10 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     elif health.crashes:
         yield Problem(names.RESTART_LOOP, service, excused=True)
     if short := health.shortfall():
-        yield problem(names.BELOW_REPLICAS, short, excused=planned or _is_starting(health), causes=causes)
+        starting = _is_starting(health)
+        yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
+    if held := _held_version(health, context):
+        yield held
     if stuck := health.stuck_rollout():
         waits = service.rollout.state == objects.Rollout.STATE_GOING
         yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
@@ -84,6 +91,33 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
         yield Problem(names.JOB_FAILED, service, excused=True)
+
+
+def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
+    """Reports a new version that waits for a dependency while the old one runs. After a failed job it is stuck."""
+    store, service = context.store, health.service
+    tasks_of = partial(store.table(objects.Task).by, "service")
+
+    def find(name: str) -> objects.Service | None:
+        return store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
+
+    if not health.ready or not (why := waits_for(service, find, tasks_of)):
+        return None
+    needed = filter(None, (find(each.service) for each in service.spec.depends_on))
+    failed = [each for each in needed if each.runs and each.runs[-1].outcome == objects.JobRun.OUTCOME_FAILED]
+    return Problem(
+        names.ROLLOUT_STUCK,
+        service,
+        f"its new version {why}",
+        advice_on(service, f"see `fairway ps {service.app}`"),
+        excused=not failed,
+        starting=not failed,
+        causes=[(each.meta.id, names.JOB_FAILED) for each in failed],
+    )
+
+
+def _is_full(volume: objects.Volume, context: HealthContext) -> bool:
+    return any(each.name == names.VOLUME_FILLING and each.critical for each in volume_problems(volume, context))
 
 
 def _last_hosts(health: ServiceHealth) -> set[str]:
@@ -105,6 +139,11 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
             if (volume := volume_of(store, service.meta.tenant, service.app, spec_of(task), name)) is not None:
                 hosts.add(volume.node_id)
                 causes.append((volume.meta.id, names.VOLUME_FAILING))
+    for task in health.crashes[-1:]:
+        for name in named_volumes(spec_of(task)):
+            volume = volume_of(store, service.meta.tenant, service.app, spec_of(task), name)
+            if volume is not None and _is_full(volume, context):
+                causes.append((volume.meta.id, names.VOLUME_FILLING))
     for dependency in service.spec.depends_on:
         other = store.table(objects.Service).unique("name", (service.meta.tenant, service.app, dependency.service))
         if other is None:

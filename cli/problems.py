@@ -1,0 +1,82 @@
+"""Reads the cluster's current problems and prints them, for `ls`, `ps`, `status`, `node ls` and `why`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, cast
+
+import grpc
+
+from cli.connection import Cluster
+from cli.failure import CommandFailed
+from cli.printing import words
+from proto import control_pb2
+from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
+from spec.words import in_tenant
+
+ASIDE_SECONDS_MAX = 2.0
+MENTIONED_MAX = 10
+
+
+def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
+    """Returns None if the cluster is too old to list them. Raises CommandFailed."""
+    try:
+        return cluster.read(f"explain {target or 'the problems'}").ListProblems(ListProblemsRequest(target=target))
+    except CommandFailed as failure:
+        cause = failure.__cause__
+        if isinstance(cause, grpc.RpcError) and cast("Any", cause).code() == grpc.StatusCode.UNIMPLEMENTED:
+            return None
+        raise
+
+
+def problems_if_known(cluster: Cluster) -> ListProblemsReply | None:
+    """Returns None unless the leader answers soon. A listing must work without it."""
+    try:
+        return cluster.ask("list problems").ListProblems(ListProblemsRequest(), timeout=ASIDE_SECONDS_MAX)
+    except CommandFailed:
+        return None
+
+
+def app_state(view: control_pb2.AppView, known: ListProblemsReply | None) -> str:
+    if known is None:
+        return "unknown"
+    if state := known.app_states.get(f"{view.app.meta.tenant}/{view.app.meta.name}"):
+        return _state(state)
+    return "healthy" if view.task_wanted_count or view.job_count else "stopped"
+
+
+def print_problems(problems: Sequence[CurrentProblem]) -> None:
+    """Prints each problem with its causes, and the advice for the root."""
+    for number, each in enumerate(_effects(problems)):
+        print(("\n" if number else "") + _summary(each))
+        for cause in each.causes:
+            whose = "" if cause.subject_id == each.subject_id else f"{_subject(cause)}: "
+            print(f"  because {whose}{cause.reason}")
+        if advice := next(filter(None, (one.advice for one in (*reversed(each.causes), each))), ""):
+            print(f"  What to do: {advice}")
+
+
+def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
+    """Returns a line for each of the worst problems. Tasks that are only starting get none."""
+    lines = [_summary(each) for each in problems if each.state != HEALTH_STATE_STARTING]
+    if len(lines) > MENTIONED_MAX:
+        lines[MENTIONED_MAX:] = [f"and {len(lines) - MENTIONED_MAX} more: fairway why"]
+    return lines
+
+
+def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
+    """Leaves out the problems that are printed as the cause of another."""
+    causes = {(cause.subject_id, cause.name) for each in problems for cause in each.causes}
+    return [each for each in problems if (each.subject_id, each.name) not in causes]
+
+
+def _summary(problem: CurrentProblem) -> str:
+    return f"{_subject(problem)} ({_state(problem.state)}): {problem.reason}"
+
+
+def _subject(problem: CurrentProblem) -> str:
+    return f"{problem.subject_kind} {in_tenant(problem.subject, problem.tenant)}"
+
+
+def _state(state: HealthState.ValueType) -> str:
+    return words.enum(HealthState.DESCRIPTOR, state)

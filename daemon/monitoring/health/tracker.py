@@ -1,0 +1,192 @@
+"""Keeps the one list of the cluster's problems on the leader, for alerts and for commands.
+
+A round examines only what has changed, has a problem or is watched. Hosts report their symptoms when these change.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.leader.faults.plan import find_subject
+from daemon.leader.leadership import Term
+from daemon.monitoring.alerts.states import is_open
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.evaluate import is_watched, problem_of_fault, problems_of
+from daemon.monitoring.health.problems import Key, Problem, key_of
+from daemon.node.identity.certificates import load_certificate, validity_unix_ms
+from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
+from daemon.state.route_ca import route_authority
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from proto.alerts_pb2 import Alert, Symptom
+from proto.cluster_address_pb2 import ClusterAddress
+from proto.faults_pb2 import PlannerFault
+from proto.http_pb2 import Certificate
+from proto.image_updates_pb2 import ImageUpdate
+from proto.maintenance_pb2 import Maintenance
+from proto.process import clock
+from proto.process.fault_boundary import RoundFaultBoundary
+from proto.regions_pb2 import Region
+from raft.store import Store
+from spec.alerts import DEFAULT_ALERTS
+from spec.http.routes import CLUSTER_ISSUER
+
+SWEEP_S = 600.0  # between checks of certificates and tokens, which expire without a change in the store
+VOTER_SILENT_MS_MAX = 10_000
+EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
+CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
+REUSED_S = 1.0  # for so long callers share a round, unless the store changes
+
+Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
+
+_SUBJECTS: Mapping[str, Any] = {
+    "nodes": objects.Node,
+    "services": objects.Service,
+    "volumes": objects.Volume,
+    "clusters": objects.Cluster,
+    "certificates": Certificate,
+    "addresses": ClusterAddress,
+    "maintenances": Maintenance,
+    "regions": Region,
+    "accounts": Account,
+}
+
+
+class Health(NamedTuple):
+    problems: Mapping[Key, Problem]
+    removed: frozenset[str]  # ids of removed subjects that still have open alerts
+
+
+class HealthTracker:
+    """Evaluates the problems of all objects, for one term of the leader."""
+
+    def __init__(self, voter: VoterContext, leading: Term, images: Images) -> None:
+        self.leading, self.boundary = leading, RoundFaultBoundary("alerts")
+        self._voter, self._store, self._images = voter, voter.store, images
+        self._changes = voter.store.watch(CHANGES_MAX)
+        leading.cleanup.callback(self._changes.close)
+        self._lock = trio.Lock()
+        self._last: Health | None = None  # None: every subject must be examined
+        self._last_revision, self._last_s = 0, -math.inf
+        self._swept_s = -math.inf
+        self._recheck_ids: set[str] = set()  # ids of the subjects for the next round
+        self._authorities = (0, 0)
+        self._was_redundant = False
+
+    async def current(self, reused_s: float = REUSED_S) -> Health:
+        """Returns the problems as of the store's present revision, or a later one."""
+        revision = self._store.revision
+        async with self._lock:
+            if self._last is None or self._last_revision < revision or clock.monotonic_s() >= self._last_s + reused_s:
+                before, self._last = self._last, None  # a round that fails has lost the changes that it took
+                self._last_revision, self._last_s = self._store.revision, clock.monotonic_s()
+                self._last = await self._examine(complete=before is not None)
+            return self._last
+
+    async def _examine(self, complete: bool) -> Health:
+        alerts = [each for each in self._store.table(Alert) if is_open(each)]
+        symptoms, images = self._symptoms(), self._images()
+        due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
+        voters = self._voters()
+        self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
+        context = HealthContext(
+            self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
+        )
+        due |= context.failing_paths.keys()
+        problems: dict[Key, Problem] = {}
+        subjects: dict[str, Any] = {}
+        unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
+        self._recheck_ids = set()
+        for number, subject_id in enumerate(sorted(due), start=1):
+            if number % EXAMINED_AT_ONCE_MAX == 0:
+                await trio.lowlevel.checkpoint()
+            subject = next(filter(None, (self._store.get(kind, subject_id) for kind in _SUBJECTS.values())), None)
+            if subject is None or getattr(subject, "removing", False):
+                continue
+            subjects[subject_id], found = subject, self.boundary.run(subject_id, problems_of, subject, context)
+            problems.update((each.key, each) for each in found or ())
+            if found is None:
+                unknown.add(subject_id)
+            if found != [] or is_watched(subject):
+                self._recheck_ids.add(subject_id)
+        for fault in sorted(self._store.table(PlannerFault), key=lambda each: (not each.blocking, each.meta.id)):
+            if (subject := find_subject(self._store, fault.subject_id)) is not None:
+                subjects[fault.subject_id], problem = subject, problem_of_fault(fault, subject)
+                problems.setdefault(problem.key, problem)
+        for alert in alerts:
+            if (subject := subjects.get(alert.subject_id)) is None:
+                continue
+            if alert.subject_id in unknown or (self._has_not_reported(alert.node) and _depends_on_host(alert, context)):
+                problems.setdefault(key_of(alert), Problem(alert.meta.name, subject, excused=True))
+        return Health(problems, frozenset(each.subject_id for each in alerts) - subjects.keys())
+
+    def _due(self, complete: bool) -> set[str]:
+        store, due, batch = self._store, set(self._recheck_ids), self._changes.take()
+        if batch.resync or not complete:
+            due.update(each.meta.id for kind in _SUBJECTS.values() for each in store.table(kind))
+        for change in batch.changes:
+            if change.table in _SUBJECTS:
+                due.add(change.id)
+            elif isinstance(task := change.after or change.before, objects.Task):
+                due.add(task.service_id)
+        renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
+        if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
+            self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
+            due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(_SUBJECTS[kind]))
+        return due
+
+    def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
+        found: dict[str, list[tuple[str, Symptom]]] = {}
+        for node_id, symptoms in sorted(self.leading.sessions.symptoms.items()):
+            for each in symptoms if node_id in self._store.table(objects.Node) else ():
+                found.setdefault(each.subject_id or node_id, []).append((node_id, each))
+        return found
+
+    def _has_not_reported(self, name: str) -> bool:
+        """Returns whether the named host has not yet reported its symptoms to this leader."""
+        node = self._store.table(objects.Node).unique("name", name)
+        return node is not None and node.meta.id not in self.leading.sessions.symptoms
+
+    def _voters(self) -> dict[str, bool]:
+        status = self._voter.member.status()
+        heard = {each.node_id for each in status.peers if 0 <= each.last_heard_ms <= VOTER_SILENT_MS_MAX}
+        return {each: each in heard or each == self._voter.identity.node_id for each in status.voters}
+
+
+class HealthTrackers:
+    """Gives the loops and handlers of a term the same tracker."""
+
+    def __init__(self, voter: VoterContext, images: Images) -> None:
+        self._voter, self._images = voter, images
+        self._tracker: HealthTracker | None = None
+
+    def of(self, leading: Term) -> HealthTracker:
+        if self._tracker is None or self._tracker.leading is not leading:
+            self._tracker = HealthTracker(self._voter, leading, self._images)
+            leading.cleanup.callback(self._forget)
+        return self._tracker
+
+    def _forget(self) -> None:
+        self._tracker = None
+
+
+def _depends_on_host(alert: Alert, context: HealthContext) -> bool:
+    """Returns whether only the alert's host can report the problem's end. A down host's tasks run elsewhere."""
+    if alert.meta.name in DEFAULT_ALERTS and not DEFAULT_ALERTS[alert.meta.name].reported:
+        return False
+    node = context.store.table(objects.Node).unique("name", alert.node)
+    return alert.subject_kind != "service" or (node is not None and node.state != objects.NODE_STATE_DOWN)
+
+
+def _authorities(store: Store) -> tuple[int, int]:
+    """Returns when the host CA and the route CA expire, in Unix ms; 0 for one that is not in use."""
+    routed = any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate))
+    of_hosts = next((each.ca_certificate_pem for each in store.table(objects.Cluster)), b"")
+    of_routes = route_authority(store).certificate_pem.encode() if routed else b""
+    hosts, routes = (validity_unix_ms(load_certificate(pem))[1] if pem else 0 for pem in (of_hosts, of_routes))
+    return hosts, routes

@@ -1,0 +1,133 @@
+"""What harms users, or leaves the cluster unprotected, becomes an alert without any setup."""
+
+from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
+from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
+from daemon.node.host.facts import Disk
+from tests.simulated.access.accounts import create_token, with_token
+from tests.simulated.alerts import Watch
+from tests.simulated.health.apps import NOWHERE, app, rules, runs
+
+
+def test_a_host_that_no_packet_reaches_is_named_alone(make):
+    cluster = make(workers=2)
+    watch = Watch(cluster)
+    cluster["host-3"].wires.drops_datagrams = True
+    cluster.sleep(150)
+    assert watch.news == [("path-failing", "host-3")]
+    assert "path-failing" in cluster.fairway("node", "ls").stdout.splitlines()[3]
+    cluster["host-3"].wires.drops_datagrams = False
+    watch.all_resolve()
+
+
+def test_jobs_that_hang_never_finish_or_cannot_start(make):
+    def job(script, overlap="forbid", **deploy):
+        schedule = {"x-fairway": {"schedule": {"cron": "* * * * *", "overlap": overlap}}}
+        return runs(script, deploy={"mode": "replicated-job", **deploy}) | schedule
+
+    cluster = make()
+    watch = Watch(cluster)
+    sound = {
+        "quick": job("true"),
+        "slow": job("sleep 90"),
+        "long": runs("sleep 9000", deploy={"mode": "replicated-job"}),
+    }
+    broken = {
+        "hung": job("sleep infinity"),
+        "replaced": job("sleep infinity", "replace"),
+        "nowhere": runs("true", deploy={"mode": "replicated-job", **NOWHERE}),
+    }
+    cluster.deploy(app(**sound, **broken), "--detach")
+    cluster.sleep(330)
+    assert sorted(watch.news) == [("job-overdue", f"shop/{name}") for name in sorted(broken)]
+    doctor = cluster.fairway("doctor", ok=False).stdout
+    assert all(f"job shop/{name}:" in doctor for name in broken)
+    cluster.deploy(app(**sound, replaced=job("true", "replace")), "--detach")
+    assert watch.all_resolve() < 150
+
+
+def test_only_an_automatic_rollback_is_reported(make):
+    cluster = make()
+    watch, careful = Watch(cluster), {"update_config": {"failure_action": "rollback", "monitor": "10s"}}
+    cluster.deploy(app(web={"deploy": careful}, api={}))
+    cluster.deploy(app(web=runs("exit 1", deploy=careful), api=runs("sleep 900", expose=["80"])), "--detach")
+    cluster.fairway("service", "abort", "shop/api")
+    cluster.sleep(60)
+    assert watch.news == [("rolled-back", "shop/web")]
+    cluster.deploy(app(web={"environment": {"FIXED": 1}}))
+    assert watch.all_resolve() < 30
+
+
+def test_the_disk_of_a_bind_mount_is_watched(make, tmp_path_factory):
+    def deploy(mode):
+        (file := tmp_path_factory.mktemp("project") / "compose.yaml").write_text(
+            app(web={"volumes": [f"{media}:/media:{mode}"]})
+        )
+        cluster.fairway("deploy", str(file), "--take-over")
+
+    cluster = make()
+    (media := cluster["host-1"].folder / "media").mkdir()
+    watch = Watch(cluster)
+    cluster["host-1"].kernel.system.other_disks = {str(media): Disk(str(media), "bind mount", 0, 1 << 30, 0, 0, 999)}
+    cluster.fairway("allow", "mount", str(media))
+    deploy("ro")
+    cluster.sleep(60)
+    assert not watch.stored
+    deploy("rw")
+    cluster.sleep(180)
+    assert watch.news == [("disk-filling", "host-1")] and str(media) in watch.open[0].reason
+    assert "(bind mount) has 0.0% free" in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+
+
+def test_name_servers_that_do_not_answer(make):
+    cluster = make()
+    watch, host = Watch(cluster), cluster["host-1"]
+    (server,) = host.kernel.system.silent_name_servers = host.kernel.network.upstream_servers()
+    host.kernel.network._upstream._health.was_silent(server, 0)  # as after a task's query
+    cluster.sleep(240)
+    assert watch.news == [("dns-failing", "host-1")] and server in watch.open[0].reason
+    host.kernel.system.silent_name_servers = ()
+    watch.all_resolve()
+
+
+def test_the_majority_stays_at_risk_until_three_hosts_vote_again(make):
+    cluster = make(hosts=3, workers=1)
+    watch = Watch(cluster)
+    lost = next(host for host in cluster.followers() if cluster.node(host).voter)
+    lost.cut_power()
+    alert = watch.fires("majority-at-risk")
+    assert "no longer survives the loss of a host" in cluster.fairway("node", "rm", "--force", lost.name).stdout
+    cluster.sleep(60)
+    (still,) = watch.open
+    assert still.meta.id == alert.meta.id and "--role voter" in still.advice and not still.explained_by
+    cluster.add_host()
+    watch.all_resolve()
+
+
+def test_a_token_is_announced_before_it_expires(make, monkeypatch):
+    monkeypatch.setattr("daemon.access.token_expiry.LIFETIME_MS_MIN", 600_000)
+    cluster = make()
+    watch, token = Watch(cluster), create_token(cluster, "ci", "--role", "viewer", "--valid", "13m")
+    create_token(cluster, "lasting", "--role", "viewer")
+    notice = watch.fires("token-expiring", "ci").reason
+    assert notice in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+    with with_token(token):
+        assert notice in cluster.fairway("ls").stderr
+    cluster.sleep(240)
+    assert [each.subject for each in watch.open] == ["ci"]
+    cluster.fairway("auth", "revoke", "ci")
+    assert watch.all_resolve() < 15
+
+
+def test_lines_that_a_rule_has_missed_are_reported(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(
+        app(web=runs("echo one; sleep 20; echo two; sleep infinity") | rules({"name": "panic", "log": "PANIC"}))
+    )
+    folder = cluster["host-1"].daemon.parts.runtime.logs.folder(cluster.serving("shop/web")[0].meta.id)
+    (folder / "000005.log").write_bytes((folder / "000001.log").read_bytes())  # rotation has deleted those between
+    assert "panic" in watch.fires("logs-lost", "shop/web").reason
+
+
+def test_each_check_of_a_host_raises_an_alert_or_says_why_not():
+    assert {*CHECKS, *MACHINE_CHECKS} <= ALERT_BY_CHECK.keys() ^ WHY_NOT_REPORTED.keys()
