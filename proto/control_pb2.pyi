@@ -411,20 +411,68 @@ class UpdateNodeReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NODE_FIELD_NUMBER: _builtins.int
+    INTERRUPTIONS_FIELD_NUMBER: _builtins.int
+    DRAINED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def node(self) -> _nodes_pb2.Node: ...
+    @_builtins.property
+    def interruptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a drain: what is down or short of tasks meanwhile, and why"""
+
+    @_builtins.property
+    def drained(self) -> _containers.RepeatedCompositeFieldContainer[Global___DrainedService]: ...
     def __init__(
         self,
         *,
         node: _nodes_pb2.Node | None = ...,
+        interruptions: _abc.Iterable[_builtins.str] | None = ...,
+        drained: _abc.Iterable[Global___DrainedService] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drained", b"drained", "interruptions", b"interruptions", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UpdateNodeReply: _TypeAlias = UpdateNodeReply  # noqa: Y015
+
+@_typing.final
+class DrainedService(_message.Message):
+    """a replicated service that had ready tasks on the host when its drain began"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    tenant: _builtins.str
+    app: _builtins.str
+    service: _builtins.str
+    awaited: _builtins.bool
+    """they stop first and can start elsewhere, so the drain is not over until they have"""
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        tenant: _builtins.str = ...,
+        app: _builtins.str = ...,
+        service: _builtins.str = ...,
+        slots: _abc.Iterable[_builtins.int] | None = ...,
+        awaited: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "awaited", b"awaited", "service", b"service", "service_id", b"service_id", "slots", b"slots", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DrainedService: _TypeAlias = DrainedService  # noqa: Y015
 
 @_typing.final
 class RemoveNodeRequest(_message.Message):

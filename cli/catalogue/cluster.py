@@ -150,7 +150,7 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "node drain",
-        "cli.commands.nodes:drain",
+        "cli.commands.drain:drain",
         "Move all tasks off a node. Each replacement starts before the old task stops.",
         ("fairway node drain host-2", "fairway node drain host-2 --timeout 5m"),
         (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, Option, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, Option, flag, option, repeated
 
 
 def _name(word: str) -> Option:
@@ -53,6 +53,8 @@ FILES: tuple[Command, ...] = (
             _name("secret"),
             _FILE,
             flag("--keep-services", help="keep the old value in services until their next deploy"),
+            DETACH,
+            TIMEOUT,
             OUTPUT,
         ),
     ),

@@ -8,8 +8,11 @@ import time
 from pathlib import Path
 
 from cli.connection import connect
+from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.progress.live import Live
+from cli.progress.rollouts import Following
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
@@ -20,6 +23,7 @@ _KINDS = {word: kind for kind, word in _WORDS.items()}
 
 def rotate_secret(options: argparse.Namespace) -> int:
     operation = f"rotate the secret {options.name}"
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     request = control_pb2.CreateFileRequest(
         kind=_SECRET,
         name=options.name,
@@ -27,15 +31,25 @@ def rotate_secret(options: argparse.Namespace) -> int:
         new_version=True,
         keep_services=options.keep_services,
     )
-    reply = connect(options).ask(operation).CreateFile(request)
+    cluster = connect(options)
+    reply = cluster.ask(operation).CreateFile(request)
     for warning in reply.warnings:
         output.warn(warning)
-    if options.output == "json":
-        output.print_json(output.plain(reply))
+    users = f"\nNew tasks with it: {', '.join(reply.services)}" if reply.services else ""
+    output.print_result(options, reply, f"{options.name} has version {reply.file.version}{users}")
+    if options.detach or options.keep_services:
         return EXIT_OK
-    print(f"{options.name} has version {reply.file.version}")
-    if reply.services:
-        print(f"New tasks with it: {', '.join(reply.services)} (`fairway ps` shows how far they are)")
+    if "/" in options.name:
+        cluster.tenant = reply.file.meta.tenant
+    by_app: dict[str, set[str]] = {}
+    for app, _, service in sorted(name.partition("/") for name in reply.services):
+        by_app.setdefault(app, set()).add(service)
+    for app, names in by_app.items():
+        tasks = control_pb2.ListTasksRequest(app=app, all=True)
+        following = Following(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
+        live = Live(sys.stderr if options.output == "json" else sys.stdout)
+        if (code := following.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
+            return code
     return EXIT_OK
 
 

@@ -1,30 +1,22 @@
-"""`node ls`, `show`, `cordon`, `drain`, `activate`, `rm` and `label`."""
+"""`node ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
 
 from __future__ import annotations
 
 import argparse
-import sys
 import time
 from collections.abc import Sequence
 
-from cli.commands.inspect import fetch
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
-from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import devices as device_lines
 from cli.printing import output, words
 from cli.printing.output import print_details
 from cli.problems import problems_if_known
-from cli.progress.live import Live
-from cli.progress.stages import drain_progress
-from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
 from proto.rules.paths import is_stretched, public_place
-
-REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -201,71 +193,6 @@ def activate(options: argparse.Namespace) -> int:
     return _changed(options, node, f"stays cordoned for {held}" if held else "accepts tasks again")
 
 
-def drain(options: argparse.Namespace) -> int:
-    timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster = connect(options, all_tenants=True)
-    node = _set_availability(options, "drain", objects_pb2.AVAILABILITY_DRAINING, cluster)
-    as_json = options.output == "json"
-    _changed(options, node, "is draining; each task is replaced before it stops")
-    if options.detach:
-        return EXIT_OK
-    live = Live(sys.stderr if as_json else sys.stdout)
-    try:
-        _wait_until_empty(cluster, node, timeout_ms, live)
-    except WaitedTooLong:
-        live.give_up()
-        waited = words.exact_duration(timeout_ms)
-        message = f"tasks are left after {waited}; it continues: fairway ps --node {node.meta.name}"
-        raise CommandFailed(f"drain {node.meta.name}", message, EXIT_TIMED_OUT) from None
-    except KeyboardInterrupt:
-        name = node.meta.name
-        print(f"\nDetached. The drain goes on; 'fairway node activate {name}' stops it.", file=sys.stderr)
-        return EXIT_INTERRUPTED
-    return EXIT_OK
-
-
-def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, timeout_ms: int, live: Live) -> None:
-    started = time.monotonic()
-    request = control_pb2.ListTasksRequest(node=node.meta.id)
-    asked_at, why = started, dict[str, list[str]]()
-    for reply in watch_tasks(cluster, f"drain {node.meta.name}", request, started + timeout_ms / 1000, REASONS_SECONDS):
-        progress = drain_progress(reply, node, why)
-        if not progress.done and time.monotonic() - asked_at >= REASONS_SECONDS:
-            why = _pending_reasons(cluster, reply.tasks)
-            asked_at = time.monotonic()
-            progress = drain_progress(reply, node, why)
-        live.show(progress)
-        if progress.done:
-            _wait_for_volumes(cluster, node, started + timeout_ms / 1000)
-            print(f"Drained {node.meta.name} in {time.monotonic() - started:.1f}s.", file=live.stream)
-            return
-
-
-def _wait_for_volumes(cluster: Cluster, node: objects_pb2.Node, until_s: float) -> None:
-    """Their last changes are sent after their tasks have stopped. Raises WaitedTooLong."""
-    while node.description.HasField("storage"):  # an older build moves none
-        if not any(
-            each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes
-        ):
-            return
-        if time.monotonic() > until_s:
-            raise WaitedTooLong
-        time.sleep(0.2)
-
-
-def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:
-    """By service id; nothing where the cluster does not answer now: the watch goes on and asks again."""
-    found: dict[str, list[str]] = {}
-    for app in sorted({task.app for task in tasks}):
-        request = control_pb2.ListServicesRequest(app=app)
-        try:
-            views = cluster.ask(f"list services of {app}").ListServices(request).services
-        except CommandFailed:
-            continue
-        found.update((view.service.meta.id, list(view.pending_reasons)) for view in views)
-    return found
-
-
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
     reply = connect(options, all_tenants=True).ask(f"remove node {options.node}").RemoveNode(request)
@@ -309,16 +236,12 @@ def _set_availability(
     options: argparse.Namespace,
     verb: str,
     availability: objects_pb2.Availability.ValueType,
-    cluster: Cluster | None = None,
 ) -> objects_pb2.Node:
     request = control_pb2.UpdateNodeRequest(
         node=options.node, availability=availability, reason=getattr(options, "reason", "")
     )
     return (
-        (cluster or connect(options, all_tenants=True))
-        .ask(f"{verb} node {options.node}", repeatable=True)
-        .UpdateNode(request)
-        .node
+        connect(options, all_tenants=True).ask(f"{verb} node {options.node}", repeatable=True).UpdateNode(request).node
     )
 
 

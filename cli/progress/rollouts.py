@@ -49,6 +49,7 @@ class Following:
     services: Collection[str] = frozenset()  # names of those that are to be there
     generation: int = 0  # of the app, by this deploy; 0: it is none
     settle_s: float | None = None  # how long new tasks must have been ready; None: as usual
+    only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
         """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C. CommandFailed with an exit code
@@ -79,6 +80,7 @@ class Following:
         settling = Settling(self.changed, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
+        earlier: set[str] | None = None
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
@@ -86,7 +88,8 @@ class Following:
                     if reply.revision < self.revision:  # a follower that has not heard of it yet
                         continue
                     self._check_ours(reply)
-                    progress = deploy_progress(reply, self.changed)
+                    earlier = self._earlier_tasks(reply) if earlier is None else earlier
+                    progress = self._awaited(deploy_progress(reply, self.changed, earlier), reply)
                     failures.report(reply)
                     live.show(progress)
                     if self._is_held_by_fault(progress, reply):
@@ -106,6 +109,21 @@ class Following:
                 if settles_s is None or settles_s > deadline_s:
                     raise
                 settles_s = None  # one more listing: this process may have stalled, or lost its watch
+
+    def _earlier_tasks(self, first: control_pb2.ListTasksReply) -> set[str]:
+        """Returns the ids of the tasks whose count of failures is not this command's doing."""
+        return {
+            task.meta.id
+            for task in first.tasks
+            if task.service not in self.changed or 0 < task.meta.version < self.revision
+        }
+
+    def _awaited(self, progress: Progress, reply: control_pb2.ListTasksReply) -> Progress:
+        if not self.only_changed:
+            return progress
+        changed = (each for each in reply.services if each.meta.name in self.changed)
+        names = {*self.changed, *(dependency.service for each in changed for dependency in each.spec.depends_on)}
+        return Progress(tuple(line for line in progress.lines if line.name in names))
 
     def _is_held_by_fault(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
         """Whether a service that is not done has a fault. Other faults are reported when all services are done."""

@@ -48,10 +48,13 @@ def ended(task: objects_pb2.Task) -> bool:
     return task.status.state >= _ENDED_FROM
 
 
-def deploy_progress(reply: control_pb2.ListTasksReply, changed: Container[str] = ()) -> Progress:
+def deploy_progress(
+    reply: control_pb2.ListTasksReply, changed: Container[str] = (), earlier: Container[str] = ()
+) -> Progress:
     """Done when every service has its wanted tasks of its own generation ready, or completed where they are
     not restarted, and no other task of it runs, and its rollout says so too. The listing must hold ended tasks too.
-    `changed`: names of services of which a rollback is not what was asked for."""
+    `changed`: names of services of which a rollback is not what was asked for. `earlier`: ids of tasks whose
+    predecessors had failed before the wait began; each gets its try."""
     by_service: dict[str, list[objects_pb2.Task]] = {}
     for task in reply.tasks:
         by_service.setdefault(task.service_id, []).append(task)
@@ -59,7 +62,7 @@ def deploy_progress(reply: control_pb2.ListTasksReply, changed: Container[str] =
     lines = []
     for each in services:
         tasks = by_service.get(each.meta.id, [])
-        line, kept = _service_line(each, tasks), _kept_slots(each, tasks)
+        line, kept = _service_line(each, tasks, earlier), _kept_slots(each, tasks)
         if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
             line = with_rollout(line, each, each.meta.name in changed)
         lines.append(line)
@@ -91,7 +94,7 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
     return line
 
 
-def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
+def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], earlier: Container[str]) -> Line:
     if service.removing:
         left = sum(not ended(task) for task in tasks)
         return Line(service.meta.name, "going", f"removing, {words.plural(left, 'task')} left")
@@ -113,7 +116,10 @@ def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -
     current = {task.meta.id for task in newest.values()}
     old = sum(not ended(task) and task.meta.id not in current for task in tasks)
     unhealthy = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
-    marks = Counter(_slot_mark(task, tries_max(service, task.slot in unhealthy)) for task in newest.values())
+    marks = Counter(
+        _slot_mark(task, task.attempt + 1 if task.meta.id in earlier else tries_max(service, task.slot in unhealthy))
+        for task in newest.values()
+    )
     ready = marks["ready"] + marks["completed"]
     reasons = _reasons(newest.values())
     text = f"{ready}/{wanted} {'completed' if marks['completed'] and not marks['ready'] else 'ready'}"
@@ -241,6 +247,29 @@ def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, wh
         reasons = tuple(why.get(service_id, [])[:REASONS_SHOWN_MAX])
         lines.append(Line(name, "going", f"{words.plural(count, 'task')} left on {node.meta.name}", reasons))
     return Progress(tuple(lines))
+
+
+def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListTasksReply) -> Line:
+    """Says where the tasks of a service have gone that served on a drained host."""
+    name = in_tenant(f"{drained.app}/{drained.service}", drained.tenant)
+    tasks = [
+        task
+        for task in reply.tasks
+        if task.service_id == drained.service_id
+        and task.slot in drained.slots
+        and task.desired == objects_pb2.DESIRED_STATE_RUNNING
+    ]
+    service = next((each for each in reply.services if each.meta.id == drained.service_id), None)
+    if service is None or service.removing or not (slots := {*drained.slots}.intersection(_slots(service, tasks))):
+        return Line(name, "done", "no longer wanted")
+    ready = [task for task in tasks if _slot_mark(task) in ("ready", "completed")]
+    if not (missing := slots - {task.slot for task in ready}):
+        hosts = {node.meta.name for node in reply.nodes if any(task.node_id == node.meta.id for task in ready)}
+        return Line(name, "done", f"ready on {_list_names(sorted(hosts))}")
+    if not drained.awaited:
+        return Line(name, "done", f"stopped; {words.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
+    failed = any(_slot_mark(task, tries_max(service)) == "failed" for task in tasks)
+    return Line(name, "failed" if failed else "going", f"{len(slots - missing)}/{len(slots)} moved", _reasons(tasks))
 
 
 _MARKS = {

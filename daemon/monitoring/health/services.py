@@ -94,7 +94,7 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 
 
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
-    """Reports a new version that waits for a dependency while the old one runs. After a failed job it is stuck."""
+    """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
     store, service = context.store, health.service
     tasks_of = partial(store.table(objects.Task).by, "service")
 
@@ -104,7 +104,8 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
     if not health.ready or not (why := waits_for(service, find, tasks_of)):
         return None
     needed = filter(None, (find(each.service) for each in service.spec.depends_on))
-    failed = [each for each in needed if each.runs and each.runs[-1].outcome == objects.JobRun.OUTCOME_FAILED]
+    healths = (ServiceHealth(each, tasks_of(each.meta.id), context.now_unix_ms) for each in needed)
+    failed = [each.service for each in healths if each.failed_run() or (each.is_down and not _is_starting(each))]
     return Problem(
         names.ROLLOUT_STUCK,
         service,
@@ -112,7 +113,7 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
         advice_on(service, f"see `fairway ps {service.app}`"),
         excused=not failed,
         starting=not failed,
-        causes=[(each.meta.id, names.JOB_FAILED) for each in failed],
+        causes=[(each.meta.id, name) for each in failed for name in (names.JOB_FAILED, names.BELOW_REPLICAS)],
     )
 
 

@@ -25,7 +25,9 @@ from daemon.state.tasks import alive, has_local_data, named_volumes, serving
 from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
+from proto.control_pb2 import DrainedService, UpdateNodeReply
 from raft.store import Store
+from raft.view import unfiltered
 from spec.tenants import drain_wait_ms
 from spec.words import duration_text, names_text
 
@@ -42,6 +44,7 @@ class Forecast:
     moved_count: int = 0
     interruptions: list[str] = field(default_factory=list)
     obstacles: list[Obstacle] = field(default_factory=list)
+    fates: dict[str, tuple[Fate, str]] = field(default_factory=dict)  # with their reasons, by task id
 
 
 class Forecaster:
@@ -59,13 +62,14 @@ class Forecaster:
             for service in store.table(objects.Service)
         }
 
-    def of(self, node: objects.Node, allow_downtime: bool) -> Forecast:
+    def of(self, node: objects.Node, allow_downtime: bool, temporary: bool = True) -> Forecast:
+        """`temporary` means that the host is expected back, as in maintenance, so that tasks wait for all its data."""
         found = Forecast()
-        fates: dict[str, tuple[Fate, str]] = {}
+        fates = found.fates
         stopped: dict[str, list[objects.Task]] = {}  # by service
-        stays_cordoned = any(not each.temporary for each in cordons_of(node))
+        stays_cordoned = temporary and any(not each.temporary for each in cordons_of(node))
         for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
-            fate, why = fates[task.meta.id] = self._fate(task, fates)
+            fate, why = fates[task.meta.id] = self._fate(task, fates, temporary)
             if fate is Fate.WAITS and stays_cordoned and not is_global(spec_of(task)):
                 fate, why = Fate.STUCK, f"{why}, and an operator's cordon would keep it from starting again"
             if fate is Fate.MOVES:
@@ -80,7 +84,12 @@ class Forecaster:
             service = self._store.get(objects.Service, service_id)
             if service is None or service.removing:
                 continue
-            if not allow_downtime and any(map(serving, tasks)) and (why := self._missing_member(service, node)):
+            if (
+                temporary
+                and not allow_downtime
+                and any(map(serving, tasks))
+                and (why := self._missing_member(service, node))
+            ):
                 found.obstacles.append(Obstacle(f"{why}; --allow-downtime accepts that"))
             else:
                 self._interrupt(found, service, tasks, *fates[tasks[0].meta.id])
@@ -117,7 +126,7 @@ class Forecaster:
         until = "until its task has started elsewhere" if fate is Fate.RESTARTS else "until the host is back"
         found.interruptions.append(f"{name} {state} {until}: {why}")
 
-    def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]]) -> tuple[Fate, str]:
+    def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]], temporary: bool) -> tuple[Fate, str]:
         if is_job(spec_of(task)):
             return Fate.RESTARTS, ""
         if is_global(spec_of(task)):
@@ -129,7 +138,7 @@ class Forecaster:
             return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
         if task.shares_with in known:
             return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
-        if has_local_data(task):
+        if temporary and has_local_data(task):
             return Fate.WAITS, "the host has its data (a writable bind mount or an anonymous volume)"
         return self._place(task)
 
@@ -153,6 +162,23 @@ class Forecaster:
         why = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
         waits = any(each.hindrance in lasting_obstacles(task) for _, each in refused)
         return Fate.WAITS if waits else Fate.STUCK, why
+
+
+def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> UpdateNodeReply:
+    """Returns what an operator's drain of the host interrupts, and which services it takes away from there."""
+    store, drained = unfiltered(store), dict[str, DrainedService]()  # only admins of the cluster drain hosts
+    forecaster = Forecaster(store, store.table(objects.Node).by_id(), now_unix_ms)
+    forecast = forecaster.of(node, allow_downtime=False, temporary=False)
+    for task in filter(serving, store.table(objects.Task).by("node", node.meta.id)):
+        if not is_job(spec_of(task)) and not is_global(spec_of(task)):
+            new = DrainedService(
+                service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service
+            )
+            entry = drained.setdefault(task.service_id, new)
+            entry.slots.append(task.slot)
+            may_hold_up = isolated_tenant(store, task.meta.tenant) is None
+            entry.awaited |= may_hold_up and forecast.fates[task.meta.id][0] is Fate.RESTARTS
+    return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained.values())
 
 
 def _owners_first(task: objects.Task) -> tuple[bool, str, str]:

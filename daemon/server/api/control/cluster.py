@@ -21,6 +21,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
+from proto.process.fault_boundary import FaultBoundary
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.errors import NotServed
 from raft.schema import without_secrets
@@ -80,8 +81,17 @@ class ControlCluster:
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
+        reply = control.UpdateNodeReply()
+        if request.availability == objects.AVAILABILITY_DRAINING:
+            from daemon.operations.maintenance.forecast import forecast_drain  # loads NumPy, which only leaders need
+
+            node = lookup.find_node(store := await call.current_store(), request.node)
+            reply = (
+                FaultBoundary("drain forecast").run(node.meta.id, forecast_drain, store, node, clock.unix_ms()) or reply
+            )
         node = await call.commit(lambda draft: plan_update_node(draft, request, call.actor))
-        return control.UpdateNodeReply(node=call.store.get(objects.Node, node.meta.id) or node)
+        reply.node.CopyFrom(call.store.get(objects.Node, node.meta.id) or node)
+        return reply
 
     async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
         return await remove_node(call, request, call)

@@ -1,0 +1,116 @@
+"""`node drain`: says what will be down, and waits until the tasks of a host serve elsewhere."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Sequence
+
+from cli.commands.inspect import fetch
+from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
+from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TASKS_FAILED, EXIT_TIMED_OUT, CommandFailed
+from cli.printing import output, words
+from cli.progress.live import Live
+from cli.progress.stages import Progress, drain_progress, successor_line
+from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.regions import is_not_found
+from proto import control_pb2, objects_pb2
+
+REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
+
+
+def drain(options: argparse.Namespace) -> int:
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    cluster = connect(options, all_tenants=True)
+    request = control_pb2.UpdateNodeRequest(
+        node=options.node, availability=objects_pb2.AVAILABILITY_DRAINING, reason=getattr(options, "reason", "")
+    )
+    reply = cluster.ask(f"drain node {options.node}", repeatable=True).UpdateNode(request)
+    node = reply.node
+    output.print_result(options, node, f"{node.meta.name} is draining.")
+    sys.stdout.flush()
+    for interruption in reply.interruptions:
+        output.warn(interruption)
+    if options.detach:
+        return EXIT_OK
+    live, started_s = Live(sys.stderr if options.output == "json" else sys.stdout), time.monotonic()
+    until_s, unfinished = started_s + timeout_ms / 1000, "tasks are left"
+    where = f"--node {node.meta.name}"
+    try:
+        _wait_until_empty(cluster, node, until_s, live)
+        _wait_for_volumes(cluster, node, until_s)
+        unfinished = "replacements are not ready"
+        for app in sorted({each.app for each in reply.drained}):
+            live, where = Live(live.stream), app
+            _wait_for_successors(cluster, node, [each for each in reply.drained if each.app == app], until_s, live)
+    except WaitedTooLong:
+        live.give_up()
+        waited = words.exact_duration(timeout_ms)
+        message = f"{unfinished} after {waited}; it continues: fairway ps {where}"
+        raise CommandFailed(f"drain {node.meta.name}", message, EXIT_TIMED_OUT) from None
+    except KeyboardInterrupt:
+        name = node.meta.name
+        print(f"\nDetached. The drain goes on; 'fairway node activate {name}' stops it.", file=sys.stderr)
+        return EXIT_INTERRUPTED
+    print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
+    return EXIT_OK
+
+
+def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, live: Live) -> None:
+    request = control_pb2.ListTasksRequest(node=node.meta.id)
+    asked_at, why = time.monotonic(), dict[str, list[str]]()
+    for reply in watch_tasks(cluster, f"drain {node.meta.name}", request, until_s, REASONS_SECONDS):
+        progress = drain_progress(reply, node, why)
+        if not progress.done and time.monotonic() - asked_at >= REASONS_SECONDS:
+            why = _pending_reasons(cluster, reply.tasks)
+            asked_at = time.monotonic()
+            progress = drain_progress(reply, node, why)
+        live.show(progress)
+        if progress.done:
+            return
+
+
+def _wait_for_successors(
+    cluster: Cluster, node: objects_pb2.Node, of_app: Sequence[control_pb2.DrainedService], until_s: float, live: Live
+) -> None:
+    """Raises WaitedTooLong, or CommandFailed if a task that had to stop first fails on its new host."""
+    operation, request = f"drain {node.meta.name}", control_pb2.ListTasksRequest(app=of_app[0].app, all=True)
+    try:
+        for reply in watch_tasks(cluster, operation, request, until_s, REASONS_SECONDS):
+            live.show(progress := Progress(tuple(successor_line(each, reply) for each in of_app)))
+            if progress.failed:
+                line = next(each for each in progress.lines if each.mark == "failed")
+                message = f"the host is empty, but {line.name} fails elsewhere: {'; '.join(line.reasons)}"
+                raise CommandFailed(operation, message, EXIT_TASKS_FAILED)
+            if progress.done:
+                return
+    except CommandFailed as failure:
+        if not is_not_found(failure):  # the app was removed meanwhile
+            raise
+
+
+def _wait_for_volumes(cluster: Cluster, node: objects_pb2.Node, until_s: float) -> None:
+    """Their last changes are sent after their tasks have stopped. Raises WaitedTooLong."""
+    while node.description.HasField("storage"):  # an older build moves none
+        if not any(
+            each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes
+        ):
+            return
+        if time.monotonic() > until_s:
+            raise WaitedTooLong
+        time.sleep(0.2)
+
+
+def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:
+    """By service id; nothing where the cluster does not answer now: the watch goes on and asks again."""
+    found: dict[str, list[str]] = {}
+    for app in sorted({task.app for task in tasks}):
+        request = control_pb2.ListServicesRequest(app=app)
+        try:
+            views = cluster.ask(f"list services of {app}").ListServices(request).services
+        except CommandFailed:
+            continue
+        found.update((view.service.meta.id, list(view.pending_reasons)) for view in views)
+    return found
