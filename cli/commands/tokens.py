@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
-from cli.connection import connect
+from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -65,8 +65,19 @@ def create(options: argparse.Namespace) -> int:
         hosts = f" and {words.plural(reply.token.uses_max, 'host')}" if reply.token.uses_max else ""
         valid_ms = reply.valid_ms or request.valid_ms or _VALID_MS_OF_OLD_DAEMONS
         print(f"Good for {words.duration(valid_ms)}{hosts}; it is not shown again. On the new host:\n")
-        print(f"  fairway join ADDRESS --token {reply.text}")
+        print(f"  fairway join {_join_address(cluster)} --token {reply.text}")
     return EXIT_OK
+
+
+def _join_address(cluster: Cluster) -> str:
+    """Returns the leader's address, or a placeholder: the token exists by now, so the command must not fail."""
+    try:
+        about = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
+    except CommandFailed:
+        return "ADDRESS"
+    return next(
+        iter(join_addresses(about, (node for node in about.nodes if node.meta.id == about.leader_id))), "ADDRESS"
+    )
 
 
 def _request(options: argparse.Namespace) -> control_pb2.CreateTokenRequest:

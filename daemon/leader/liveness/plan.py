@@ -146,6 +146,8 @@ def plan_liveness(
         if blind and signals.is_overdue(node, now_s, limits) and host_is_up(node):
             continue
         state, why = _evaluate(node, signals, limits, now_s, bool(hold_left_s))
+        if state == objects.NODE_STATE_DOWN and _is_joining(node, signals, limits, draft.now_unix_ms):
+            continue
         until_unix_ms = 0 if node.held else _awaited_until(node, signals, limits, draft.now_unix_ms)
         held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
@@ -234,6 +236,12 @@ def is_blind(hold: Hold | None, limits: Limits, now_s: float) -> bool:
 
 def is_not_ready(node: objects.Node) -> bool:
     return node.state != objects.NODE_STATE_READY
+
+
+def _is_joining(node: objects.Node, signals: LivenessSignals, limits: Limits, now_unix_ms: int) -> bool:
+    """Returns whether a new host may still be starting. It has no tasks, so nothing waits for this."""
+    is_new = node.state == objects.NODE_STATE_UNSPECIFIED and node.meta.id not in signals.refused
+    return is_new and 0 <= now_unix_ms - node.state_since_unix_ms < limits.restart_s * 1000
 
 
 def _is_given_up(node: objects.Node) -> bool:

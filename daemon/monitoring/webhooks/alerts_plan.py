@@ -19,7 +19,6 @@ from proto.alerts_pb2 import Alert
 from proto.webhooks_pb2 import Notice, Webhook
 from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import PLAN_BYTES_MAX
-from spec.alerts import TOKEN_EXPIRING
 from spec.webhooks import ALERT, gets_alerts
 
 GROUP_INTERVAL_MS = 60_000  # further changes of a group are batched this long, unless all of it has resolved
@@ -181,10 +180,10 @@ def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
 def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
     """Returns why the heartbeat is withheld, or "" while all is well.
 
-    A cluster-wide heartbeat ignores the alerts of apps and tokens, which would mask an outage of the cluster itself.
+    A cluster-wide heartbeat ignores the alerts of apps, which would mask an outage of the cluster itself.
     """
     for alert in _concerning(webhook, store.table(Alert)):
-        if alert.state == Alert.STATE_FIRING and not alert.silenced_by and alert.meta.name != TOKEN_EXPIRING:
+        if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
             return f"held back while the alert {name_of(alert)} fires"
     for notice in store.table(Notice):
         if notice.sent_unix_ms or now_unix_ms - notice.meta.created_unix_ms < UNSENT_MS_MAX:

@@ -133,3 +133,17 @@ def test_a_rotation_waits_and_fails_with_its_migration(make, tmp_path):
     assert rotation.result().returncode == EXIT_TASKS_FAILED and "migrate" in rotation.result().stderr
     assert "waits until service migrate is completed" in cluster.fairway("why", "shop/web").stdout
     assert "waits until service migrate is completed" in cluster.fairway("ps", "shop/web").stderr
+
+
+def test_a_token_comes_with_the_address_to_join(make):
+    cluster = make()
+    assert f"fairway join {cluster['host-1'].address}" in cluster.fairway("token", "create", "--role", "worker").stdout
+
+
+def test_a_host_that_joins_is_not_down_before_its_first_report(make):
+    cluster = make()
+    cluster.sleep(30)
+    cluster.on_host.append(lambda host: cluster.links.slow_down(host, 0.2))
+    cluster.add_host(worker=True)
+    cluster.wait_steady()
+    assert "not heard of" not in cluster.fairway("events").stdout
