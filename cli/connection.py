@@ -198,6 +198,10 @@ class Cluster:
         """The same for methods that change nothing, and so are repeatable."""
         return self.ask(operation, repeatable=True)
 
+    def ask_once(self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
+        """Makes a call that a command can do without: it tries no other address, and waits for no rate limit."""
+        return self._attempt(operation, lambda channel: invoke(self._control(channel)), False)
+
     def ask_local(self, operation: str) -> control_pb2_grpc.LocalStub:
         """The same for `local`."""
         return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, operation)))

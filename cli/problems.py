@@ -32,7 +32,9 @@ def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
 def problems_if_known(cluster: Cluster) -> ListProblemsReply | None:
     """Returns None unless the leader answers soon. A listing must work without it."""
     try:
-        return cluster.ask("list problems").ListProblems(ListProblemsRequest(), timeout=ASIDE_SECONDS_MAX)
+        return cluster.ask_once(
+            "list problems", lambda control: control.ListProblems(ListProblemsRequest(), timeout=ASIDE_SECONDS_MAX)
+        )
     except CommandFailed:
         return None
 

@@ -77,7 +77,8 @@ class Following:
 
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live) -> None:
         """Returns when all is done and has settled. Raises WaitedTooLong, CommandFailed."""
-        settling = Settling(self.changed, self.settle_s)
+        unsettled = {*self.changed}  # and those that are recovering from earlier failures
+        settling = Settling(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
         earlier: set[str] | None = None
@@ -88,7 +89,13 @@ class Following:
                     if reply.revision < self.revision:  # a follower that has not heard of it yet
                         continue
                     self._check_ours(reply)
-                    earlier = self._earlier_tasks(reply) if earlier is None else earlier
+                    if earlier is None:
+                        earlier = self._earlier_tasks(reply)
+                        unsettled.update(
+                            task.service
+                            for task in reply.tasks
+                            if task.attempt and not (task.status.ready or ended(task))
+                        )
                     progress = self._awaited(deploy_progress(reply, self.changed, earlier), reply)
                     failures.report(reply)
                     live.show(progress)

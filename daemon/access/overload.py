@@ -22,7 +22,7 @@ BUSY = "the leader is busy and has not begun this call; try again in a few secon
 # What clients need to connect, and operators to see an overload and to end it.
 ALWAYS_ADMITTED = frozenset(
     {"GetContext", "CheckTenants", "RenewContext", "GetCaller", "GetCluster", "ListNodes", "ListAlerts", "Doctor"}
-    | {"RaftStatus", "ReadMetrics", "TransferLeadership", "RevokeAccount", "RevokeToken"}
+    | {"ListProblems", "RaftStatus", "ReadMetrics", "TransferLeadership", "RevokeAccount", "RevokeToken"}
     | {"ExchangeReports", "ListRegions", "RemoveRegion"}
 )
 

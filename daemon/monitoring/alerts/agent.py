@@ -23,10 +23,11 @@ from net.proxy.model import full_name
 from proto.alerts_pb2 import Symptom, Symptoms
 from proto.process import beat
 from proto.process.fault_boundary import RoundFaultBoundary
-from spec.alerts import OOM_KILL, ROUTE_FAILING
+from spec.alerts import DNS_FAILING, OOM_KILL, ROUTE_FAILING
 from spec.words import advice_in
 
 POLL_INTERVAL_S = 60.0
+POLLS_UNTIL_KNOWN = 3  # a new daemon must not call an upstream name server well before tasks have asked it
 REFRESH_S = 60.0  # between reports of a symptom of which only the message has changed
 
 
@@ -47,6 +48,7 @@ class AlertAgent:
         self._refresh_at_s = 0.0
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
         self._polled: dict[str, Any] = {}  # fields of HostFacts
+        self._poll_count = 0
 
     async def run(self) -> None:
         """Polls, until cancelled, for the facts that take I/O and are in no sample."""
@@ -60,6 +62,7 @@ class AlertAgent:
                 # A host whose tasks ask for no outside names needs no upstream server, and sends it nothing.
                 "upstreams_silent": await system.silent_upstreams(network.suspect_upstreams()),
             }
+            self._poll_count += 1
 
     def on_sample(self, sample: UsageSample) -> None:
         """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
@@ -77,7 +80,8 @@ class AlertAgent:
             if sample.monotonic_s >= self._refresh_at_s:
                 self._last_symptoms, self._refresh_at_s = [], sample.monotonic_s + REFRESH_S
             self._last_symptoms = symptoms_of(seen, self._last_symptoms)
-            self._reports.symptoms(Symptoms(symptoms=self._last_symptoms))
+            unknown = [Symptom(alert=DNS_FAILING, near=True)] if self._poll_count < POLLS_UNTIL_KNOWN else []
+            self._reports.symptoms(Symptoms(symptoms=[*self._last_symptoms, *unknown]))
             self._boundary.end_round()
             for boundary in (self._boundary, self._logs.boundary):
                 self._reports.faults(boundary.planner, boundary.faults)

@@ -104,7 +104,7 @@ def _by_priority(observed: Observation) -> list[Problem]:
 
 def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observation, now_unix_ms: int) -> None:
     """Drops the pending alerts whose problem is over, and moves the firing ones to `resolved`."""
-    recovering = {alert.explained_by for key, alert in current.items() if observed.present(key)}
+    recovering = {alert.explained_by for key, alert in current.items() if key not in observed.durations.gone_s}
     previous = {key_of(each): each for each in sorted(resolved.values(), key=lambda each: each.resolved_unix_ms)}
     for key in observed.durations.gone_s:
         if (alert := current.get(key)) is None:
@@ -140,6 +140,8 @@ def _begin(current: dict[Key, Alert], observed: Observation, now_unix_ms: int, n
         if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.kind.fire_s):
             continue
         if (counts[tenant] >= OPEN_OF_TENANT_MAX or of_tenants >= OPEN_MAX) if tenant else counts[""] >= OPEN_MAX:
+            continue
+        if counts[tenant] >= OPEN_OF_TENANT_MAX and not problem.critical:  # leaves room for a host that goes down
             continue
         counts[tenant] += 1
         of_tenants += bool(tenant)
@@ -195,7 +197,8 @@ def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], observed: 
 def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: int) -> None:
     """Hides each alert behind its cause, but only while receivers are being told about that cause."""
     keys = {each.meta.id: key for key, each in current.items()}
-    for problem in _by_priority(observed):
+    excused = (each for each in observed.problems.values() if each.excused and each.reason)  # such as a slow start
+    for problem in (*_by_priority(observed), *excused):
         if (alert := current.get(problem.key)) is None or alert.state != Alert.STATE_FIRING:
             continue
         if not alert.explained_by and alert.fired_unix_ms != now_unix_ms:
@@ -206,6 +209,8 @@ def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: i
             candidates.append(former)
         recent = (current[key] for key in candidates if key in current and observed.absent_s(key) < RECOVERY_S_MAX)
         cause = next(filter(should_notify, recent), None)
+        if cause is None and alert.explained_by:
+            alert.reason = problem.one_line_reason
         alert.explained_by, alert.group = (cause.meta.id, cause.group) if cause is not None else ("", problem.group)
 
 

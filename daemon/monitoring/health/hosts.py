@@ -54,8 +54,7 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
 
 
 def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
-    paths = [each for each in context.failing_paths.get(node.meta.id, ()) if not context.any_planned([each.peer_id])]
-    if not paths:
+    if not (paths := context.failing_paths.get(node.meta.id)):
         return
     blocked = [each for each in paths if each.is_blocked]
     peers = sorted({context.name_of(each.peer_id) for each in blocked or paths})
@@ -67,7 +66,7 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
         f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds})",
         f"`fairway net trace {node.meta.name} {peers[0]}` says which hop fails",
         critical=bool(blocked),
-        excused=context.any_planned([node.meta.id]),
+        excused=all(context.any_planned([node.meta.id, each.peer_id]) for each in paths),
         node=node.meta.name,
     )
 

@@ -68,21 +68,17 @@ def _is_stated(problem: Problem | None) -> bool:
 def _find(store: Store, target: str) -> tuple[str, set[str]]:
     """Returns the kind and ids of what `target` names. A task stands for its service."""
 
-    def services() -> set[str]:
-        ids = {task.service_id for task in lookup.find_tasks(store, target)}
-        return ids or {each.meta.id for each in lookup.find_services(store, target)}
-
-    refusals = []
-    for kind, find in (
-        ("service", None),
-        ("app", lookup.find_app),
-        ("node", lookup.find_node),
-        ("volume", lookup.find_volume),
+    app, _, name = target.rpartition("/")
+    services = (each for each in store.table(objects.Service) if app in ("", each.app))
+    if not any(
+        {name, name.rpartition(".")[0] or name} & {each.meta.name, each.spec.container_name} for each in services
     ):
-        try:
-            return kind, services() if find is None else {find(store, target).meta.id}
-        except Refused as refused:
-            if refused.kind is not Kind.NOT_FOUND:
-                raise
-            refusals.append(refused)
-    raise refusals[0]
+        # These come first, since a search of the tasks that fails compares the name with each of them.
+        for kind, find in (("app", lookup.find_app), ("node", lookup.find_node), ("volume", lookup.find_volume)):
+            try:
+                return kind, {find(store, target).meta.id}
+            except Refused as refused:
+                if refused.kind is not Kind.NOT_FOUND:
+                    raise
+    ids = {task.service_id for task in lookup.find_tasks(store, target)}
+    return "service", ids or {each.meta.id for each in lookup.find_services(store, target)}

@@ -88,13 +88,17 @@ class Problem:
             return f"{self.tenant}/{app_of(self.subject)}"
         return "hosts" if self.name == HOST_DOWN else "cluster"
 
+    @property
+    def one_line_reason(self) -> str:
+        return " ".join(self.reason.split())[:REASON_CHARACTERS_MAX]
+
     def describe(self, alert: Alert) -> None:
         """Copies the problem's details into `alert`."""
         alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
         alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_name_of(self.subject)
         alert.subject, alert.node = name_of(self.subject), self.node
         alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
-        alert.reason = " ".join(self.reason.split())[:REASON_CHARACTERS_MAX]
+        alert.reason = self.one_line_reason
         alert.advice = self.advice[:REASON_CHARACTERS_MAX]
         alert.task_id, alert.task = (self.task.meta.id, self.task.meta.name) if self.task is not None else ("", "")
         if self.rule is not None:

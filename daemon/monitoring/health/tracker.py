@@ -40,6 +40,7 @@ SWEEP_S = 600.0  # between checks of certificates and tokens, which expire witho
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
+CHEAP_ROUND_SUBJECTS_MAX = 100
 REUSED_S = 1.0  # for so long callers share a round, unless the store changes
 
 Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
@@ -79,8 +80,8 @@ class HealthTracker:
         self._was_redundant = False
 
     async def current(self, reused_s: float = REUSED_S) -> Health:
-        """Returns the problems as of the store's present revision, or a later one."""
-        revision = self._store.revision
+        """Returns the problems as of the store's present revision, or of a recent one if rounds are costly."""
+        revision = self._store.revision if len(self._recheck_ids) <= CHEAP_ROUND_SUBJECTS_MAX else 0
         async with self._lock:
             if self._last is None or self._last_revision < revision or clock.monotonic_s() >= self._last_s + reused_s:
                 before, self._last = self._last, None  # a round that fails has lost the changes that it took

@@ -169,16 +169,27 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
     store, drained = unfiltered(store), dict[str, DrainedService]()  # only admins of the cluster drain hosts
     forecaster = Forecaster(store, store.table(objects.Node).by_id(), now_unix_ms)
     forecast = forecaster.of(node, allow_downtime=False, temporary=False)
-    for task in filter(serving, store.table(objects.Task).by("node", node.meta.id)):
-        if not is_job(spec_of(task)) and not is_global(spec_of(task)):
+    for task in store.table(objects.Task).by("node", node.meta.id):
+        if is_job(spec_of(task)) or is_global(spec_of(task)):
+            continue
+        if serving(task) or _is_restarting_elsewhere(store, task, node):
             new = DrainedService(
                 service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service
             )
             entry = drained.setdefault(task.service_id, new)
             entry.slots.append(task.slot)
-            may_hold_up = isolated_tenant(store, task.meta.tenant) is None
-            entry.awaited |= may_hold_up and forecast.fates[task.meta.id][0] is Fate.RESTARTS
+            restarts = not serving(task) or forecast.fates[task.meta.id][0] is Fate.RESTARTS
+            entry.awaited |= restarts and isolated_tenant(store, task.meta.tenant) is None
     return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained.values())
+
+
+def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Node) -> bool:
+    """Returns whether a drain that is under way already has stopped the task, and its successor is not ready yet."""
+    drains = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
+    if alive(task) or not any(each.since_unix_ms <= task.meta.updated_unix_ms for each in drains):
+        return False
+    of_slot = [each for each in store.table(objects.Task).by("service", task.service_id) if each.slot == task.slot]
+    return not any(map(serving, of_slot)) and any(alive(each) and (each.node_id or each.attempt) for each in of_slot)
 
 
 def _owners_first(task: objects.Task) -> tuple[bool, str, str]:

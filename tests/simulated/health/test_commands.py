@@ -78,7 +78,7 @@ def test_a_deploy_counts_only_the_failures_that_it_sees(make):
 
 
 def test_a_deploy_still_fails_for_a_task_that_goes_on_failing(make):
-    cluster, text = make(), app(db=runs("sleep 1; exit 1", expose=["8000"]))
+    cluster, text = make(), app(db=runs("sleep 1; exit 1"))
     for _ in range(2):
         assert cluster.deploy(text, ok=False).returncode == EXIT_TASKS_FAILED
 
@@ -92,6 +92,15 @@ def test_a_drain_names_what_goes_down_and_waits_until_it_is_back(make):
     (task,) = cluster.serving("shop/db")
     assert "shop/db is down until its task has started elsewhere" in drained.stderr
     assert f"shop/db: ready on {cluster.host_of(task).name}" in drained.stdout
+
+
+def test_a_repeated_drain_still_waits_for_the_task_that_has_moved(make):
+    cluster = make(workers=1)
+    cluster.deploy(app(db=SLOW_START | {"x-fairway": {"stateful": True}}))
+    host = cluster.host_of(cluster.serving("shop/db")[0]).name
+    assert "not ready" in cluster.fairway("node", "drain", host, "--timeout", "5s", ok=False).stderr
+    cluster.fairway("node", "drain", host)
+    assert cluster.serving("shop/db")
 
 
 def test_a_drain_says_what_stays_down(make):
@@ -146,4 +155,4 @@ def test_a_host_that_joins_is_not_down_before_its_first_report(make):
     cluster.on_host.append(lambda host: cluster.links.slow_down(host, 0.2))
     cluster.add_host(worker=True)
     cluster.wait_steady()
-    assert "not heard of" not in cluster.fairway("events").stdout
+    assert "not heard of" not in (events := cluster.fairway("events").stdout), events

@@ -25,6 +25,17 @@ def test_an_outage_is_sent_when_its_lost_host_is_removed(make, receivers):
     assert receivers.titles("chat")[1:] == ["[CRITICAL] below-replicas shop/db", "[RESOLVED] host-down host-2"]
 
 
+def test_an_outage_is_sent_if_its_host_is_back_and_the_service_is_not(make, receivers):
+    cluster = make(workers=1)
+    cluster.deploy(app(db=runs("sleep 200; exec httpd -f -p 8000", expose=["8000"]) | pinned_to("host-2")), "-d")
+    cluster.sleep(5)
+    cluster["host-2"].cut_power()
+    Watch(cluster).fires("below-replicas")
+    cluster["host-2"].power_on()
+    cluster.sleep(150)
+    assert receivers.titles("chat")[1:] == ["[CRITICAL] below-replicas shop/db", "[RESOLVED] host-down host-2"]
+
+
 def test_a_silenced_cause_hides_nothing(make, receivers):
     lose_the_host_of_a_service(cluster := make(workers=1))
     cluster.fairway("alert", "silence", "host-2")

@@ -11,6 +11,7 @@ from spec.words import utc_text
 
 LATE_MS_MIN = 180_000
 DEPENDENCY_WAIT_MS_MAX = 900_000
+OVERLAPPING_RUN_MS = 1_800_000  # assumed of a job whose runs may overlap, until one has succeeded
 SLOWER_FACTOR_MAX = 2  # than its longest run that succeeded
 
 
@@ -36,7 +37,10 @@ def _cannot_start(
 ) -> str:
     waiting = [task for task in tasks if task.run == run.number and alive(task)]
     limit_ms = DEPENDENCY_WAIT_MS_MAX if service.spec.depends_on else LATE_MS_MIN
-    if not waiting or any(assigned(task) or now_unix_ms - task.meta.created_unix_ms < limit_ms for task in waiting):
+    due_unix_ms = max(
+        (max(task.meta.created_unix_ms, task.not_before_unix_ms) for task in waiting), default=now_unix_ms
+    )
+    if now_unix_ms - due_unix_ms < limit_ms or any(map(assigned, waiting)):
         return ""
     return f"run {run.number} cannot start: {waiting[0].status.message or 'it has no host'}"
 
@@ -44,7 +48,8 @@ def _cannot_start(
 def _hangs(service: objects.Service, run: objects.JobRun, now_unix_ms: int) -> str:
     """Reports a run that has outlasted the next scheduled start, unless earlier runs took about as long."""
     good = (each for each in service.runs if each.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
-    usual_ms = max((each.finished_unix_ms - each.started_unix_ms for each in good), default=0)
+    guess_ms = OVERLAPPING_RUN_MS if service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW else 0
+    usual_ms = max((each.finished_unix_ms - each.started_unix_ms for each in good), default=guess_ms)
     is_slow = now_unix_ms - run.started_unix_ms >= max(LATE_MS_MIN, SLOWER_FACTOR_MAX * usual_ms)
     if not is_slow or not service.spec.HasField("schedule") or (cron := schedule_of(service)) is None:
         return ""
