@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 
 from net.model import Host
 
@@ -20,6 +21,7 @@ SUSPECTS_PER_PERIOD_MAX = 8
 ROUNDS_UNTIL_FAILED = 2  # each of several attempts: a lost packet or two is no failure
 OUTCOMES_KEPT, OUTCOMES_UNTIL_LOSSY = 40, 20
 LOSS_FRACTION_MIN, LOSS_FRACTION_MENDED = 0.2, 0.05
+BURSTS_UNTIL_LOSSY = 3  # of lost probes; a restart of the other daemon is one
 ATTEMPTS_SUSPICIOUS = 8
 
 
@@ -34,19 +36,22 @@ class PathState:
 
     def after(self, *answered: bool) -> PathState:
         """After one more round of attempts, which ends with the first that is answered; that ends a failure at once."""
-        outcomes = (*self.outcomes, *answered)[-OUTCOMES_KEPT:]
-        lost = outcomes.count(False) / len(outcomes)
-        enough = len(outcomes) >= OUTCOMES_UNTIL_LOSSY
+        rounds = 0 if answered[-1] else min(self.lost_rounds + 1, ROUNDS_UNTIL_FAILED)
+        failing = rounds >= ROUNDS_UNTIL_FAILED
+        outcomes = (*self.outcomes, *(answered[-1:] if self.failing else answered))
+        while failing and outcomes and not outcomes[-1]:  # an outage says nothing about the path once it works again
+            outcomes = outcomes[:-1]
+        outcomes = outcomes[-OUTCOMES_KEPT:]
+        lost = outcomes.count(False) / max(len(outcomes), 1)
+        bursts = sum(not arrived for arrived, _ in groupby(outcomes))
+        enough = len(outcomes) >= OUTCOMES_UNTIL_LOSSY and bursts >= BURSTS_UNTIL_LOSSY
         lossy = (enough and lost >= LOSS_FRACTION_MIN) or (self.lossy and lost > LOSS_FRACTION_MENDED)
-        if answered[-1]:
-            return PathState(outcomes=outcomes, lossy=lossy)
-        rounds = min(self.lost_rounds + 1, ROUNDS_UNTIL_FAILED)
-        return PathState(rounds, self.failing or rounds >= ROUNDS_UNTIL_FAILED, outcomes, lossy)
+        return PathState(rounds, failing, outcomes, lossy)
 
     @property
     def suspicious(self) -> bool:
         """Whether to look again in every period."""
-        return self.lossy or not all(self.outcomes[-ATTEMPTS_SUSPICIOUS:])
+        return self.failing or self.lossy or not all(self.outcomes[-ATTEMPTS_SUSPICIOUS:])
 
 
 def ring(local: Host, hosts: Iterable[Host]) -> list[Host]:

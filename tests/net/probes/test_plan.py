@@ -88,3 +88,11 @@ def test_a_path_that_loses_many_probes_is_lossy_until_almost_none_is_lost() -> N
     assert OUTCOMES_KEPT / 2 < rounds <= OUTCOMES_KEPT
     assert not good.suspicious
     assert not PathState().after(False, True).after(True).lossy  # a single one says nothing
+
+
+def test_a_path_is_not_lossy_after_outages() -> None:
+    state = PathState()
+    for lost_rounds in (1, 30, 5, 5, 5):
+        for answers in [(False, False, False)] * lost_rounds + [(False, False, True)] + [(True,)] * 8:
+            state = state.after(*answers)
+        assert not state.lossy and not state.failing

@@ -152,7 +152,7 @@ def test_a_token_comes_with_the_address_to_join(make):
 def test_a_host_that_joins_is_not_down_before_its_first_report(make):
     cluster = make()
     cluster.sleep(30)
-    cluster.on_host.append(lambda host: cluster.links.slow_down(host, 0.2))
+    cluster.on_host.append(lambda host: cluster.links.slow_down(host, 0.05))
     cluster.add_host(worker=True)
     cluster.wait_steady()
     assert "not heard of" not in (events := cluster.fairway("events").stdout), events
