@@ -44,7 +44,7 @@ from proto import web_page_pb2 as proto_dot_web__page__pb2
 from proto import webhooks_pb2 as proto_dot_webhooks__pb2
 from proto import why_pb2 as proto_dot_why__pb2
 
-GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_GENERATED_VERSION = '1.86.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

@@ -24,7 +24,7 @@ from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 from proto import zones_pb2 as proto_dot_zones__pb2
 
-GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_GENERATED_VERSION = '1.86.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
