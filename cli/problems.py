@@ -1,4 +1,4 @@
-"""Reads the cluster's current problems and prints them, for `ls`, `ps`, `status`, `node ls` and `why`."""
+"""Reads the cluster's current problems and prints them, for `ls`, `ps`, `show`, `status`, `node ls` and `why`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import grpc
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.printing import words
-from proto import control_pb2
+from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
 from spec.words import in_tenant
 
@@ -29,11 +29,12 @@ def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
         raise
 
 
-def problems_if_known(cluster: Cluster) -> ListProblemsReply | None:
+def problems_if_known(cluster: Cluster, target: str = "") -> ListProblemsReply | None:
     """Returns None unless the leader answers soon. A listing must work without it."""
+    request = ListProblemsRequest(target=target)
     try:
         return cluster.ask_once(
-            "list problems", lambda control: control.ListProblems(ListProblemsRequest(), timeout=ASIDE_SECONDS_MAX)
+            "list problems", lambda control: control.ListProblems(request, timeout=ASIDE_SECONDS_MAX)
         )
     except CommandFailed:
         return None
@@ -45,6 +46,16 @@ def app_state(view: control_pb2.AppView, known: ListProblemsReply | None) -> str
     if state := known.app_states.get(f"{view.app.meta.tenant}/{view.app.meta.name}"):
         return _state(state)
     return "healthy" if view.task_wanted_count or view.job_count else "stopped"
+
+
+def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None) -> str:
+    """`known` holds the problems of this service alone."""
+    if known is None:
+        return "unknown"
+    if known.problems:
+        return _state(max(each.state for each in known.problems))
+    spec = view.service.spec
+    return "stopped" if spec.kind == objects_pb2.SERVICE_KIND_REPLICATED and not spec.replicas else "healthy"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:

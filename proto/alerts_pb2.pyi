@@ -430,7 +430,7 @@ class ListProblemsRequest(_message.Message):
 
     TARGET_FIELD_NUMBER: _builtins.int
     target: _builtins.str
-    """a task, service, app, node or volume, tried in this order; empty: all"""
+    """a task, service, app, node, volume or other subject, tried in this order; empty: all"""
     def __init__(
         self,
         *,
@@ -474,7 +474,7 @@ class ListProblemsReply(_message.Message):
     APP_STATES_FIELD_NUMBER: _builtins.int
     left_out_count: _builtins.int
     target_kind: _builtins.str
-    """"service" (also for a task), "app", "node" or "volume" """
+    """"service" (also for a task), "app", or another kind of subject"""
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___CurrentProblem]:
         """the worst first, at most 500"""

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import alerts_pb2 as _alerts_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import health_pb2 as _health_pb2
 from proto import nodes_pb2 as _nodes_pb2
@@ -173,6 +174,7 @@ class Summary(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     APP_SUMMARY_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
@@ -188,10 +190,12 @@ class Summary(_message.Message):
     tenant: _builtins.str
     app: _builtins.str
     problem: _builtins.str
-    """empty: none"""
+    """the worst one; empty: none, or tasks are only starting"""
     version: _builtins.int
     """changes when Inspect would give something new"""
     created_unix_ms: _builtins.int
+    state: _alerts_pb2.HealthState.ValueType
+    """of a node, app, service or volume"""
     @_builtins.property
     def node(self) -> Global___NodeSummary: ...
     @_builtins.property
@@ -219,6 +223,7 @@ class Summary(_message.Message):
         problem: _builtins.str = ...,
         version: _builtins.int = ...,
         created_unix_ms: _builtins.int = ...,
+        state: _alerts_pb2.HealthState.ValueType = ...,
         node: Global___NodeSummary | None = ...,
         app_summary: Global___AppSummary | None = ...,
         service: Global___ServiceSummary | None = ...,
@@ -230,7 +235,7 @@ class Summary(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app_summary", b"app_summary", "audit", b"audit", "details", b"details", "event", b"event", "node", b"node", "route", b"route", "service", b"service", "task", b"task", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "app_summary", b"app_summary", "audit", b"audit", "created_unix_ms", b"created_unix_ms", "details", b"details", "event", b"event", "id", b"id", "key", b"key", "name", b"name", "node", b"node", "problem", b"problem", "route", b"route", "service", b"service", "task", b"task", "tenant", b"tenant", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "app_summary", b"app_summary", "audit", b"audit", "created_unix_ms", b"created_unix_ms", "details", b"details", "event", b"event", "id", b"id", "key", b"key", "name", b"name", "node", b"node", "problem", b"problem", "route", b"route", "service", b"service", "state", b"state", "task", b"task", "tenant", b"tenant", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_details: _TypeAlias = _typing.Literal["node", "app_summary", "service", "task", "volume", "route", "event", "audit"]  # noqa: Y015
     _WhichOneofArgType_details: _TypeAlias = _typing.Literal["details", b"details"]  # noqa: Y015
@@ -658,6 +663,8 @@ class Problem(_message.Message):
         """failed, or waits for something"""
         KIND_JOB_FAILED: Problem._Kind.ValueType  # 6
         KIND_VOLUME: Problem._Kind.ValueType  # 7
+        KIND_OTHER: Problem._Kind.ValueType  # 8
+        """`current` says which"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Problem.Kind.ValueType  # 0
@@ -672,6 +679,8 @@ class Problem(_message.Message):
     """failed, or waits for something"""
     KIND_JOB_FAILED: Problem.Kind.ValueType  # 6
     KIND_VOLUME: Problem.Kind.ValueType  # 7
+    KIND_OTHER: Problem.Kind.ValueType  # 8
+    """`current` says which"""
 
     KIND_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
@@ -682,9 +691,10 @@ class Problem(_message.Message):
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
     TASK_NAME_FIELD_NUMBER: _builtins.int
+    CURRENT_FIELD_NUMBER: _builtins.int
     kind: Global___Problem.Kind.ValueType
     id: _builtins.str
-    """of the node, service or volume"""
+    """of the node, service, volume or other object"""
     name: _builtins.str
     tenant: _builtins.str
     app: _builtins.str
@@ -694,6 +704,10 @@ class Problem(_message.Message):
     task_id: _builtins.str
     """the task whose log most likely explains it; empty: none"""
     task_name: _builtins.str
+    @_builtins.property
+    def current(self) -> _alerts_pb2.CurrentProblem:
+        """as ListProblems has it; absent if the caller may not see more than `message`"""
+
     def __init__(
         self,
         *,
@@ -706,10 +720,11 @@ class Problem(_message.Message):
         since_unix_ms: _builtins.int = ...,
         task_id: _builtins.str = ...,
         task_name: _builtins.str = ...,
+        current: _alerts_pb2.CurrentProblem | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["current", b"current"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "id", b"id", "kind", b"kind", "message", b"message", "name", b"name", "since_unix_ms", b"since_unix_ms", "task_id", b"task_id", "task_name", b"task_name", "tenant", b"tenant"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "current", b"current", "id", b"id", "kind", b"kind", "message", b"message", "name", b"name", "since_unix_ms", b"since_unix_ms", "task_id", b"task_id", "task_name", b"task_name", "tenant", b"tenant"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

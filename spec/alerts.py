@@ -22,13 +22,20 @@ class AlertKind:
     harms: bool = True  # False: it warns of later harm, and its subject still works
     reported: bool = False  # by hosts, so only its host knows when it is over
     ignorable: bool = False  # by a service
+    why_no_alert: str = ""  # if set, commands and the page show the problem, and it never becomes an alert
 
 
-DEFAULT_ALERTS: dict[str, AlertKind] = {}
+PROBLEM_KINDS: dict[str, AlertKind] = {}
+DEFAULT_ALERTS: dict[str, AlertKind] = {}  # those of PROBLEM_KINDS that become alerts
 
 
 def _declare(name: str, fire_s: float, resolve_s: float, **traits: bool) -> str:
-    DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **traits)
+    PROBLEM_KINDS[name] = DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **traits)
+    return name
+
+
+def _declare_without_alert(name: str, why: str) -> str:
+    PROBLEM_KINDS[name] = AlertKind(0, harms=False, why_no_alert=why)
     return name
 
 
@@ -64,6 +71,11 @@ JOB_OVERDUE = _declare("job-overdue", 30, 15, ignorable=True)
 ROLLED_BACK = _declare("rolled-back", 0, 0, harms=False, ignorable=True)
 LOGS_UNSENT = _declare("logs-unsent", 120, 60, harms=False, reported=True, ignorable=True)
 LOGS_LOST = _declare("logs-lost", 0, 60, harms=False, reported=True, ignorable=True)
+
+HOST_SILENT = _declare_without_alert("host-silent", "its tasks keep running, and it is soon either ready or down")
+VOLUME_NOTICE = _declare_without_alert(
+    "volume-notice", "it follows from the setup or from a past event; any harm raises an alert of its own"
+)
 
 IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 

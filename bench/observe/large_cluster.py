@@ -23,6 +23,7 @@ from daemon.access.dispatch import dispatched
 from daemon.leader.context import VoterContext
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.log import EventLog
+from daemon.monitoring.health.tracker import HealthTracker
 from daemon.monitoring.summaries.tallies import Tallies
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import id_of
@@ -142,7 +143,11 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
     absent: Any = None
     leading: Any = SimpleNamespace(current=True)
     voter = VoterContext(absent, absent, cast(Any, member), leading, absent, lambda: leading)
-    real = [ControlSummaries(Tallies(store), archive, audit), ControlEvents(archive), ControlTasks()]
+    real = [
+        ControlSummaries(Tallies(store), HealthTracker(voter).current, archive, audit),
+        ControlEvents(archive),
+        ControlTasks(),
+    ]
     real += [ControlAccounts(), ControlAlerts(), ControlTenants(), ControlCluster()]
     handlers: dict[str, Any] = defaultdict(lambda: refuse, get_context=get_context)
     for name in (Method.of(each).python_name for each in CONTROL.methods):

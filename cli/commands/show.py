@@ -16,6 +16,7 @@ from cli.printing.devices import asked_words
 from cli.printing.output import print_details
 from cli.printing.scaling import scaling_row
 from cli.printing.services import port_words, rollout_words, wanted_words
+from cli.problems import print_problems, problems_if_known, service_state
 from cli.targets import one_service
 from proto import control_pb2, objects_pb2
 
@@ -27,13 +28,20 @@ def show(options: argparse.Namespace) -> int:
     tasks_request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
     reply = cluster.read(f"show {name}").ListTasks(tasks_request)
     tasks = sorted(reply.tasks, key=lambda task: task.slot)
+    known = problems_if_known(cluster, service.meta.id)
+    problems, state = known.problems if known is not None else (), service_state(view, known)
     if options.output == "json":
-        output.print_json({**output.plain(view), "tasks": [output.plain(task) for task in tasks]})
+        lists = {"tasks": list(map(output.plain, tasks)), "problems": list(map(output.plain, problems))}
+        output.print_json({**output.plain(view), "state": state, **lists})
         return EXIT_OK
-    print_details(describe(view), 14)
+    first, *rest = describe(view)
+    print_details([first, ("State", state), *rest], 14)
     if tasks:
         print()
         print_tasks(tasks, reply.nodes, wide=False)
+    if problems:
+        print()
+        print_problems(problems)
     return EXIT_OK
 
 

@@ -11,7 +11,6 @@ from daemon.monitoring.alerts.controller import AlertController, alert_metrics
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.doctor.host_metrics import HostMetrics
 from daemon.monitoring.events.gaps import fill_gaps
-from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.monitoring.history.agent import HistoryAgent
 from daemon.monitoring.history.archive import Archive
 from daemon.monitoring.history.gathering import Gatherer
@@ -40,7 +39,6 @@ from daemon.server.api.host.events import EventsApi
 from daemon.server.api.host.host_routes import HostRoutesApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
-from daemon.workloads.images.updates import ImageUpdates
 from proto.metrics_pb2 import MetricsPort
 
 
@@ -50,8 +48,8 @@ def doctor(parts: Parts) -> Iterator[Feature]:
         host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
         metrics=[HostMetrics(parts.subject)],
     )
-    if parts.voter is not None:
-        yield Feature(control_handlers=[ControlDoctor(parts.doctor)])
+    if (own := parts.voter_parts) is not None:
+        yield Feature(control_handlers=[ControlDoctor(parts.doctor, own.health)])
 
 
 def history(parts: Parts) -> Iterator[Feature]:
@@ -87,11 +85,9 @@ def alerts(parts: Parts) -> Iterator[Feature]:
     parts.usage.subscribe(agent.on_sample)
     yield Feature(side_loops={"log patterns": logs.run, "host checks": agent.run}, followers=[logs.changed])
     if (own := parts.voter_parts) is not None:
-        voter = own.context
-        updates = ImageUpdates(voter, own.pulls)
-        trackers = HealthTrackers(voter, lambda: updates.of_services)
+        voter, updates, trackers = own.context, own.image_updates, own.health
         yield Feature(
-            leader_loops=lambda leading: [AlertController(voter, trackers.of(leading)).loop()],
+            leader_loops=lambda leading: [AlertController(voter, leading, trackers.of(leading)).loop()],
             control_handlers=[ControlAlerts(), ControlProblems(trackers)],
             metrics=[partial(alert_metrics, voter)],
         )
@@ -132,11 +128,12 @@ def summaries(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[EventsApi(own.event_archive if own is not None else None)])
     if own is not None:
         voter, archive, audit = own.context, own.event_archive, own.audit_index
+        lists = ControlSummaries(Tallies(voter.store), own.health.current, archive, audit)
         yield Feature(
             side_loops={
                 "events": archive.follow,
                 "file of events": archive.write,
                 "missed events": partial(fill_gaps, voter, archive),
             },
-            control_handlers=[ControlEvents(archive), ControlSummaries(Tallies(voter.store), archive, audit)],
+            control_handlers=[ControlEvents(archive), lists],
         )

@@ -129,7 +129,7 @@ def test_a_viewer_of_one_app_sees_what_fails_and_who_changed_it(alone: Cluster) 
     overview = cluster.call(vera.GetOverview, GetOverviewRequest())
     (problem,) = overview.problems
     assert (problem.kind, problem.app, problem.name) == (Problem.KIND_SERVICE_DOWN, "blog", "web")
-    assert "0 of 1 ready" in problem.message
+    assert "0 of 1 tasks are ready" in problem.message
     first, *_, failed, _waiting = cluster.tasks("blog/web")
     assert (problem.task_id, failed.status.exit_code) == (failed.meta.id, 3)
     assert problem.since_unix_ms == first.status.finished_unix_ms

@@ -11,6 +11,7 @@ import grpc
 import trio
 
 from daemon.leader.context import VoterContext
+from daemon.leader.leadership import Term
 from daemon.leader.loops import Loop
 from daemon.monitoring.alerts.durations import Durations
 from daemon.monitoring.alerts.log_lines import LINES_MAX, sanitize_log_line
@@ -54,8 +55,8 @@ def alert_metrics(voter: VoterContext) -> Iterator[Family]:
 class AlertController:
     """Keeps the stored alerts current, for one term of the leader."""
 
-    def __init__(self, voter: VoterContext, tracker: HealthTracker) -> None:
-        self._voter, self._store, self._tracker = voter, voter.store, tracker
+    def __init__(self, voter: VoterContext, leading: Term, tracker: HealthTracker) -> None:
+        self._voter, self._store, self._leading, self._tracker = voter, voter.store, leading, tracker
         self._began_s = clock.monotonic_s()
         self._durations = Durations()
 
@@ -66,19 +67,19 @@ class AlertController:
         store = self._store
         if clock.monotonic_s() < self._began_s + SETTLE_S or level_of(store) < MONITORING_LEVEL:
             return None
-        found, removed = await self._tracker.current(reused_s=0)
-        problems = {key: each for key, each in found.items() if not each.ignored}
+        health = await self._tracker.current(reused_s=0)
+        problems = {key: each for key, each in health.problems.items() if each.may_alert}
         if not (problems or self._durations.since_s or len(store.table(Alert)) or len(store.table(Silence))):
             return None
         now_s = clock.monotonic_s()
         self._durations.note(problems, store.table(Alert), now_s, clock.unix_ms())
-        observed = Observation(problems, self._durations, now_s, removed)
+        observed = Observation(problems, self._durations, now_s, health.removed)
         logs: dict[str, Sequence[str]] = {}
         plan = partial(plan_alerts, observed=observed, logs=logs)
         if trial := preview(plan, store, clock.unix_ms(), new_id):
             changes = trial.changes(store.get, ("alerts",))
             await self._read_logs([each.after for each in changes if _needs_logs(each.before, each.after)], logs)
-            await self._tracker.leading.writer.commit(plan)
+            await self._leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
         return beat.due(BUSY_S) - trio.current_time() if busy else None
 

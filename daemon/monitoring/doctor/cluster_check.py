@@ -21,6 +21,8 @@ from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
 from daemon.monitoring.doctor.findings.sites import relay_findings
 from daemon.monitoring.doctor.findings.unused_data import unused_findings
 from daemon.monitoring.doctor.raft_status import ask_voters
+from daemon.monitoring.health.findings import service_findings
+from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.network.ingress.certificates.route_ca import describe
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.rpc.fan_out import ask_each
@@ -47,9 +49,8 @@ KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
 class ClusterCheck:
     """Runs `fairway doctor` for the cluster on any voter, with or without a majority."""
 
-    def __init__(self, context: VoterContext, own: DoctorAgent) -> None:
-        self._context = context
-        self._own = own
+    def __init__(self, context: VoterContext, own: DoctorAgent, health: HealthTrackers) -> None:
+        self._context, self._own, self._health = context, own, health
 
     async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
         """Examines at most `hosts_max` hosts (0 means all) and returns the findings."""
@@ -74,6 +75,7 @@ class ClusterCheck:
             nursery.start_soon(ask_raft)
             nursery.start_soon(ask_self)
             await ask_each(chosen, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
+        health = await self._health.current()
         facts = ClusterFacts(
             nodes,
             answers,
@@ -82,11 +84,6 @@ class ClusterCheck:
             list(store.table(objects.Task)),
             clock.unix_ms(),
             self._ca_left_ms(),
-            {
-                lease.meta.name.partition("/")[2]
-                for lease in store.table(objects.Lease)
-                if lease.kind == objects.Lease.KIND_FLOATING_ADDRESS and lease.holder_id
-            },
             any(cluster.rebalancing.after_return for cluster in store.table(objects.Cluster)),
             list(store.table(Webhook)),
             list(store.table(Certificate)),
@@ -100,6 +97,7 @@ class ClusterCheck:
         )
         found = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
         found += relay_findings(nodes) if is_any_stretched(store) else ()
+        found += service_findings(health)
         found += address_findings(store)
         found += unused_findings(store)
         found += disk_quota_findings(store.table(objects.Tenant))

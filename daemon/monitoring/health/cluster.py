@@ -33,7 +33,7 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
             excused=context.any_planned(missing),
             causes=host_causes(missing),
         )
-    elif count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
+    elif 0 < count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
         reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
         yield Problem(names.MAJORITY_AT_RISK, cluster, reason, ADD_VOTER_ADVICE)
     of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)

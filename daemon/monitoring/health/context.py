@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from daemon.monitoring.doctor.findings.addresses import HostAddresses
 from daemon.monitoring.health.paths import FailingPath, failing_paths
 from daemon.state.cordons import cordons_of
 from proto import objects_pb2 as objects
@@ -22,9 +23,9 @@ RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
 class HealthContext:
     """Describes the cluster at one moment.
 
-    `symptoms` holds (node id, symptom) pairs by subject id. `voters` says by id whether the leader hears each voter.
-    `authorities` holds the expiry times of the host CA and the route CA, or 0 for none. `images` holds the
-    registry's last answer by service id.
+    `symptoms` holds (node id, symptom) pairs by subject id. `voters` says by id whether the leader hears each voter,
+    and is empty on a follower. `authorities` holds the expiry times of the host CA and the route CA, or 0 for none.
+    `images` holds the registry's last answer by service id.
     """
 
     store: Store
@@ -38,6 +39,10 @@ class HealthContext:
     @cached_property
     def failing_paths(self) -> Mapping[str, set[FailingPath]]:
         return failing_paths(self.store)
+
+    @cached_property
+    def addresses(self) -> HostAddresses:
+        return HostAddresses.of(self.store)
 
     def node(self, node_id: str) -> objects.Node | None:
         return self.store.get(objects.Node, node_id)

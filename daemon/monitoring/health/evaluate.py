@@ -5,9 +5,10 @@ This package adds what `doctor` ignores: whether a problem is planned, and which
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
-from daemon.monitoring.doctor.findings.addresses import address_failures
+from daemon.monitoring.doctor.findings.addresses import address_failures, has_own_addresses
 from daemon.monitoring.doctor.findings.certificates import certificate_expiry
 from daemon.monitoring.doctor.findings.faults import fault_finding
 from daemon.monitoring.doctor.findings.regions import region_finding
@@ -26,6 +27,19 @@ from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.regions_pb2 import Region
 from spec import alerts as names
+
+# The kinds of objects that can have problems, by their table.
+SUBJECTS: Mapping[str, Any] = {
+    "nodes": objects.Node,
+    "services": objects.Service,
+    "volumes": objects.Volume,
+    "clusters": objects.Cluster,
+    "certificates": Certificate,
+    "addresses": ClusterAddress,
+    "maintenances": Maintenance,
+    "regions": Region,
+    "accounts": Account,
+}
 
 
 def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
@@ -64,10 +78,10 @@ def problem_of_fault(fault: PlannerFault, subject: Any) -> Problem:
 
 
 def is_watched(subject: Any) -> bool:
-    """Returns whether the subject can develop a problem through the passing of time alone."""
+    """Returns whether the subject can develop a problem without a change to itself or its tasks."""
     if isinstance(subject, objects.Service):
         has_work = subject.spec.HasField("schedule") or any(not run.outcome for run in subject.runs)
-        return has_work or subject.rollout.state == objects.Rollout.STATE_GOING
+        return has_work or has_own_addresses(subject.spec) or subject.rollout.state == objects.Rollout.STATE_GOING
     if isinstance(subject, Maintenance):
         return subject.state == Maintenance.STATE_RUNNING
     return isinstance(subject, objects.Cluster)

@@ -23,13 +23,17 @@ _UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, c
 
 
 def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
-    node_id, name = node.meta.id, node.meta.name
+    node_id, name, since_unix_ms = node.meta.id, node.meta.name, node.state_since_unix_ms
     planned = context.any_planned([node_id])
     if node.state == objects.NODE_STATE_DOWN:
         draining = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
         retired = any(each.holder == OPERATORS for each in draining)
         reason = f"the host is down: {node.state_message or 'not heard of'}"
-        yield Problem(names.HOST_DOWN, node, reason, doctor.DOWN_ADVICE, True, planned or retired, node=name)
+        advice, excused = doctor.DOWN_ADVICE, planned or retired
+        yield Problem(names.HOST_DOWN, node, reason, advice, True, excused, node=name, since_unix_ms=since_unix_ms)
+    elif node.state == objects.NODE_STATE_SILENT:
+        reason = f"the host is silent, and its tasks keep running: {node.state_message}"
+        yield Problem(names.HOST_SILENT, node, reason, doctor.SILENT_ADVICE, node=name, since_unix_ms=since_unix_ms)
     unsure = planned or node.state != objects.NODE_STATE_READY
     told = _was_filled_by_task(node, context)
     if broken := [each for each in node.conditions if each.kind in _UNHEALTHY]:
@@ -43,6 +47,7 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
             excused=unsure or (only_disk and told),
             causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
             node=name,
+            since_unix_ms=broken[0].since_unix_ms,
         )
     if lacking := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
         reason = f"the host gets no tasks: {lacking}"

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from daemon.monitoring.health.problems import Key, Problem
+from daemon.monitoring.health.evaluate import SUBJECTS
+from daemon.monitoring.health.problems import Health, Key, Problem
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
-from daemon.state.tenants import tenant_of
+from daemon.state.history import kind_name_of, name_of
+from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, CurrentProblem, ListProblemsReply
 from raft.store import Store
@@ -16,41 +18,58 @@ from raft.view import would_show
 
 PROBLEMS_MAX = 500
 CAUSES_MAX = 5  # of one problem; the root is always among them
+_AS_IN_ALERT = ("app", "subject_kind", "subject", "subject_id", "reason", "advice", "task_id")
 
 
-def list_problems(store: Store, problems: Mapping[Key, Problem], target: str) -> ListProblemsReply:
+class VisibleProblems:
+    """Shows one caller the problems whose alerts it could see. `store` is its view."""
+
+    def __init__(self, store: Store, health: Health) -> None:
+        self._store, self.health = store, health
+        self._shown: dict[Key, CurrentProblem | None] = {}
+
+    def of(self, subject_id: str) -> list[Problem]:
+        """Returns the problems of one object, the worst first."""
+        return [each for each in self.health.of(subject_id) if self.without_causes(each) is not None]
+
+    def all(self) -> list[Problem]:
+        return [each for subject_id in self.health.by_subject for each in self.of(subject_id)]
+
+    def with_causes(self, problem: Problem) -> CurrentProblem:
+        """Returns the message for a problem that the caller sees."""
+        problems, shown = self.health.problems, CurrentProblem()
+        shown.MergeFrom(self.without_causes(problem) or CurrentProblem())
+        causes = [each for key in _causes(problems, problem.key) if (each := self.without_causes(problems[key]))]
+        del causes[CAUSES_MAX - 1 : -1]
+        shown.causes.extend(causes)
+        return shown
+
+    def without_causes(self, problem: Problem) -> CurrentProblem | None:
+        if problem.key not in self._shown:
+            problem.describe(alert := Alert())
+            fields: dict[str, Any] = {name: getattr(alert, name) for name in _AS_IN_ALERT}
+            shown = CurrentProblem(name=problem.name, tenant=problem.tenant, state=problem.state, **fields)
+            self._shown[problem.key] = shown if would_show(self._store, alert) else None
+        return self._shown[problem.key]
+
+
+def list_problems(store: Store, health: Health, target: str) -> ListProblemsReply:
     """`store` is the caller's view. Raises Refused if `target` names nothing in it."""
     kind, ids = _find(store, target) if target else ("", set())
-    app = store.get(objects.App, next(iter(ids))) if kind == "app" else None
-    seen = {key: shown for key, each in problems.items() if (shown := _shown(store, each)) is not None}
-    chosen = [
-        key
-        for key, each in seen.items()
-        if not target or each.subject_id in ids or (app and (each.tenant, each.app) == (tenant_of(app), app.meta.name))
-    ]
-    chosen.sort(key=lambda key: (-seen[key].state, seen[key].tenant, seen[key].subject, key))
+    visible = VisibleProblems(store, health)
+    if kind == "app" and (app := store.get(objects.App, next(iter(ids)))) is not None:
+        place = tenant_of(app), app.meta.name
+        chosen = [each for each in visible.all() if (each.tenant, app_of(each.subject)) == place]
+    else:
+        chosen = [each for subject_id in ids for each in visible.of(subject_id)] if target else visible.all()
+    chosen.sort(key=lambda each: (-each.state, each.tenant, name_of(each.subject), each.key))
     reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(chosen) - PROBLEMS_MAX))
-    for each in (seen[key] for key in chosen if seen[key].app):
-        name = f"{each.tenant}/{each.app}"
-        reply.app_states[name] = max(reply.app_states[name], each.state)
-    for key in chosen[:PROBLEMS_MAX]:
-        causes = [seen[each] for each in _causes(problems, key) if each in seen]
-        del causes[CAUSES_MAX - 1 : -1]
-        reply.problems.append(seen[key])
-        reply.problems[-1].causes.extend(causes)
+    for each in chosen:
+        if app_name := app_of(each.subject):
+            name = f"{each.tenant}/{app_name}"
+            reply.app_states[name] = max(reply.app_states[name], each.state)
+    reply.problems.extend(map(visible.with_causes, chosen[:PROBLEMS_MAX]))
     return reply
-
-
-def _shown(store: Store, problem: Problem) -> CurrentProblem | None:
-    """Returns None if the caller could not see its alert, or if it only keeps an alert open."""
-    if not problem.reason:
-        return None
-    problem.describe(alert := Alert())
-    if not would_show(store, alert):
-        return None
-    shared = ("app", "subject_kind", "subject", "subject_id", "reason", "advice", "task_id")
-    fields: dict[str, Any] = {name: getattr(alert, name) for name in shared}
-    return CurrentProblem(name=problem.name, tenant=problem.tenant, state=problem.state, **fields)
 
 
 def _causes(problems: Mapping[Key, Problem], key: Key) -> Iterator[Key]:
@@ -67,7 +86,8 @@ def _is_stated(problem: Problem | None) -> bool:
 
 def _find(store: Store, target: str) -> tuple[str, set[str]]:
     """Returns the kind and ids of what `target` names. A task stands for its service."""
-
+    if target in store.table(objects.Service):
+        return "service", {target}
     app, _, name = target.rpartition("/")
     services = (each for each in store.table(objects.Service) if app in ("", each.app))
     if not any(
@@ -80,5 +100,13 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
             except Refused as refused:
                 if refused.kind is not Kind.NOT_FOUND:
                     raise
+        if others := _find_others(store, target):
+            return kind_name_of(others[0]), {each.meta.id for each in others}
     ids = {task.service_id for task in lookup.find_tasks(store, target)}
     return "service", ids or {each.meta.id for each in lookup.find_services(store, target)}
+
+
+def _find_others(store: Store, target: str) -> list[Any]:
+    """Returns the certificates, tokens, regions and other objects that have this name or id."""
+    kinds = (each for each in SUBJECTS.values() if each not in (objects.Service, objects.Node, objects.Volume))
+    return [each for kind in kinds for each in store.table(kind) if target in (each.meta.name, each.meta.id)]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 from daemon.state.history import kind_name_of, name_of
@@ -23,7 +24,7 @@ from proto.alerts_pb2 import (
 )
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
-from spec.alerts import BELOW_REPLICAS, DEFAULT_ALERTS, HOST_DOWN, AlertKind, kind_of_rule
+from spec.alerts import BELOW_REPLICAS, HOST_DOWN, PROBLEM_KINDS, AlertKind, kind_of_rule
 
 Key = tuple[str, str]  # the subject's id, and the name of the rule
 
@@ -60,6 +61,8 @@ class Problem:
     rule: AlertRule | None = None  # None: a default alert
     starting: bool = False  # it is excused because a new version is on its way
     ignored: bool = False  # its service wants no alert for it; commands show it all the same
+    check: str = ""  # of `doctor`, if the problem comes from one of its findings
+    since_unix_ms: int = 0  # as far as the stored objects tell; 0: not known
 
     @property
     def key(self) -> Key:
@@ -67,7 +70,11 @@ class Problem:
 
     @property
     def kind(self) -> AlertKind:
-        return DEFAULT_ALERTS[self.name] if self.rule is None else kind_of_rule(self.rule)
+        return PROBLEM_KINDS[self.name] if self.rule is None else kind_of_rule(self.rule)
+
+    @property
+    def may_alert(self) -> bool:
+        return not (self.ignored or self.kind.why_no_alert)
 
     @property
     def state(self) -> HealthState.ValueType:
@@ -109,18 +116,45 @@ class Problem:
         return not self.excused or (alert.state == Alert.STATE_FIRING and self.rule in (None, alert.rule))
 
 
+@dataclass(frozen=True)
+class Health:
+    """Holds the problems of the whole cluster at one moment."""
+
+    problems: Mapping[Key, Problem]
+    removed: frozenset[str] = frozenset()  # ids of removed subjects that still have open alerts
+
+    def of(self, subject_id: str) -> Sequence[Problem]:
+        """Returns the problems of one object, the worst first, and an effect before its causes."""
+        return self.by_subject.get(subject_id, ())
+
+    @cached_property
+    def by_subject(self) -> Mapping[str, Sequence[Problem]]:
+        """Leaves out the problems without a reason, which only keep an alert open."""
+        stated, found = (each for each in self.problems.values() if each.reason), dict[str, list[Problem]]()
+        for problem in sorted(stated, key=lambda each: (-each.state, -len(each.causes), each.name)):
+            found.setdefault(problem.subject.meta.id, []).append(problem)
+        return found
+
+
 def key_of(alert: Alert) -> Key:
     return alert.subject_id, alert.meta.name
 
 
 def from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
     if finding is not None:
-        yield Problem(name, subject, finding.message, finding.advice, finding.level == FINDING_LEVEL_ERROR, **more)
+        critical = finding.level == FINDING_LEVEL_ERROR
+        yield Problem(name, subject, finding.message, finding.advice, critical, check=finding.check, **more)
 
 
 def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
     critical, excused = bool(symptom.severity), excused or symptom.near
     return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
+
+
+def from_alert(subject: Any, alert: Alert, task: objects.Task | None) -> Problem:
+    rule = alert.rule if alert.HasField("rule") else None
+    problem = Problem(alert.meta.name, subject, alert.reason, alert.advice, bool(alert.severity), task=task, rule=rule)
+    return replace(problem, node=alert.node, since_unix_ms=alert.since_unix_ms)
 
 
 def host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:

@@ -7,9 +7,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from daemon.monitoring.doctor.findings.addresses import has_own_addresses, unserved_addresses
 from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
 from daemon.monitoring.health.context import HealthContext
-from daemon.monitoring.health.problems import Key, Problem, from_symptom, host_causes
+from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state.dependencies import waits_for
@@ -41,6 +42,9 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found = list(_of_tasks(health, context))
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
+    if has_own_addresses(service.spec):
+        for finding in unserved_addresses(service, context.addresses):
+            yield from from_finding(names.ADDRESS_FAILING, service, finding)
     if service.spec.alerts.outdated_image:
         yield from _of_image(service, context.images.get(service.meta.id))
 
@@ -64,7 +68,8 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 
     def problem(name: str, trouble: ServiceProblem, critical: bool = health.is_down, **more: Any) -> Problem:
         node = context.name_of(trouble.task.node_id) if trouble.task is not None else ""
-        return Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
+        found = Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
+        return replace(found, since_unix_ms=trouble.since_unix_ms)
 
     planned, causes = _outside_causes(health, context) if health.unready or health.crashes else (False, [])
     if oom := health.oom_kill():

@@ -1,13 +1,14 @@
-"""Keeps the one list of the cluster's problems on the leader, for alerts and for commands.
+"""Keeps the one list of the cluster's problems, for alerts, commands and the web page.
 
-A round examines only what has changed, has a problem or is watched. Hosts report their symptoms when these change.
+A round examines only what has changed, has a problem or is watched. Hosts report their symptoms to the leader when
+these change. Another voter evaluates its own store, and takes what only the leader knows from the stored alerts.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import trio
 
@@ -16,61 +17,42 @@ from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
 from daemon.monitoring.alerts.states import is_open
 from daemon.monitoring.health.context import HealthContext
-from daemon.monitoring.health.evaluate import is_watched, problem_of_fault, problems_of
-from daemon.monitoring.health.problems import Key, Problem, key_of
+from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
+from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, key_of
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
-from proto.accounts_pb2 import Account
 from proto.alerts_pb2 import Alert, Symptom
-from proto.cluster_address_pb2 import ClusterAddress
 from proto.faults_pb2 import PlannerFault
 from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
-from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
-from proto.regions_pb2 import Region
 from raft.store import Store
-from spec.alerts import DEFAULT_ALERTS
+from spec.alerts import DEFAULT_ALERTS, IMAGE_OUTDATED, MAJORITY_AT_RISK
 from spec.http.routes import CLUSTER_ISSUER
 
 SWEEP_S = 600.0  # between checks of certificates and tokens, which expire without a change in the store
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
+FOLLOWER_CHANGES_MAX = 2_000  # the same on another voter, which may never be asked again
 CHEAP_ROUND_SUBJECTS_MAX = 100
 REUSED_S = 1.0  # for so long callers share a round, unless the store changes
 
 Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
 
-_SUBJECTS: Mapping[str, Any] = {
-    "nodes": objects.Node,
-    "services": objects.Service,
-    "volumes": objects.Volume,
-    "clusters": objects.Cluster,
-    "certificates": Certificate,
-    "addresses": ClusterAddress,
-    "maintenances": Maintenance,
-    "regions": Region,
-    "accounts": Account,
-}
-
-
-class Health(NamedTuple):
-    problems: Mapping[Key, Problem]
-    removed: frozenset[str]  # ids of removed subjects that still have open alerts
-
 
 class HealthTracker:
-    """Evaluates the problems of all objects, for one term of the leader."""
+    """Evaluates the problems of all objects, for one term of the leader or, without `leading`, for a follower."""
 
-    def __init__(self, voter: VoterContext, leading: Term, images: Images) -> None:
+    def __init__(self, voter: VoterContext, leading: Term | None = None, images: Images = dict) -> None:
         self.leading, self.boundary = leading, RoundFaultBoundary("alerts")
         self._voter, self._store, self._images = voter, voter.store, images
-        self._changes = voter.store.watch(CHANGES_MAX)
-        leading.cleanup.callback(self._changes.close)
+        self._changes = voter.store.watch(FOLLOWER_CHANGES_MAX if leading is None else CHANGES_MAX)
+        if leading is not None:
+            leading.cleanup.callback(self._changes.close)
         self._lock = trio.Lock()
         self._last: Health | None = None  # None: every subject must be examined
         self._last_revision, self._last_s = 0, -math.inf
@@ -106,7 +88,7 @@ class HealthTracker:
         for number, subject_id in enumerate(sorted(due), start=1):
             if number % EXAMINED_AT_ONCE_MAX == 0:
                 await trio.lowlevel.checkpoint()
-            subject = next(filter(None, (self._store.get(kind, subject_id) for kind in _SUBJECTS.values())), None)
+            subject = next(filter(None, (self._store.get(kind, subject_id) for kind in SUBJECTS.values())), None)
             if subject is None or getattr(subject, "removing", False):
                 continue
             subjects[subject_id], found = subject, self.boundary.run(subject_id, problems_of, subject, context)
@@ -122,49 +104,68 @@ class HealthTracker:
         for alert in alerts:
             if (subject := subjects.get(alert.subject_id)) is None:
                 continue
-            if alert.subject_id in unknown or (self._has_not_reported(alert.node) and _depends_on_host(alert, context)):
-                problems.setdefault(key_of(alert), Problem(alert.meta.name, subject, excused=True))
+            key = key_of(alert)
+            if self.leading is None:
+                if _only_leader_knows(alert) and not (key in problems and problems[key].reason):
+                    problems[key] = from_alert(subject, alert, self._store.get(objects.Task, alert.task_id))
+            elif alert.subject_id in unknown or (self._has_not_reported(alert) and _depends_on_host(alert, context)):
+                problems.setdefault(key, Problem(alert.meta.name, subject, excused=True))
+        if self.leading is None:
+            self.boundary.end_round()  # the leader's loop does that for its own tracker
         return Health(problems, frozenset(each.subject_id for each in alerts) - subjects.keys())
 
     def _due(self, complete: bool) -> set[str]:
         store, due, batch = self._store, set(self._recheck_ids), self._changes.take()
         if batch.resync or not complete:
-            due.update(each.meta.id for kind in _SUBJECTS.values() for each in store.table(kind))
+            due.update(each.meta.id for kind in SUBJECTS.values() for each in store.table(kind))
         for change in batch.changes:
-            if change.table in _SUBJECTS:
+            if change.table in SUBJECTS:
                 due.add(change.id)
             elif isinstance(task := change.after or change.before, objects.Task):
                 due.add(task.service_id)
         renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
             self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
-            due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(_SUBJECTS[kind]))
+            due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(SUBJECTS[kind]))
         return due
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
         found: dict[str, list[tuple[str, Symptom]]] = {}
-        for node_id, symptoms in sorted(self.leading.sessions.symptoms.items()):
+        for node_id, symptoms in sorted(self._reported().items()):
             for each in symptoms if node_id in self._store.table(objects.Node) else ():
                 found.setdefault(each.subject_id or node_id, []).append((node_id, each))
         return found
 
-    def _has_not_reported(self, name: str) -> bool:
-        """Returns whether the named host has not yet reported its symptoms to this leader."""
-        node = self._store.table(objects.Node).unique("name", name)
-        return node is not None and node.meta.id not in self.leading.sessions.symptoms
+    def _reported(self) -> Mapping[str, Sequence[Symptom]]:
+        return self.leading.sessions.symptoms if self.leading is not None else {}
+
+    def _has_not_reported(self, alert: Alert) -> bool:
+        """Returns whether the alert's host has not yet reported its symptoms to this leader."""
+        node = self._store.table(objects.Node).unique("name", alert.node)
+        return node is not None and node.meta.id not in self._reported()
 
     def _voters(self) -> dict[str, bool]:
+        if self.leading is None:
+            return {}
         status = self._voter.member.status()
         heard = {each.node_id for each in status.peers if 0 <= each.last_heard_ms <= VOTER_SILENT_MS_MAX}
         return {each: each in heard or each == self._voter.identity.node_id for each in status.voters}
 
 
 class HealthTrackers:
-    """Gives the loops and handlers of a term the same tracker."""
+    """Gives the loops and handlers of a term the same tracker, and those of a follower another."""
 
     def __init__(self, voter: VoterContext, images: Images) -> None:
         self._voter, self._images = voter, images
         self._tracker: HealthTracker | None = None
+        self._of_follower: HealthTracker | None = None
+
+    async def current(self) -> Health:
+        """Returns the problems as this voter knows them, with or without a leader."""
+        if (leading := self._voter.leadership.current) is not None:
+            return await self.of(leading).current()
+        self._of_follower = self._of_follower or HealthTracker(self._voter)
+        return await self._of_follower.current()
 
     def of(self, leading: Term) -> HealthTracker:
         if self._tracker is None or self._tracker.leading is not leading:
@@ -174,6 +175,13 @@ class HealthTrackers:
 
     def _forget(self) -> None:
         self._tracker = None
+
+
+def _only_leader_knows(alert: Alert) -> bool:
+    """Returns whether the alert's problem may be missing from the store."""
+    name = alert.meta.name
+    is_reported = name in DEFAULT_ALERTS and DEFAULT_ALERTS[name].reported
+    return is_reported or alert.HasField("rule") or name in (MAJORITY_AT_RISK, IMAGE_OUTDATED)
 
 
 def _depends_on_host(alert: Alert, context: HealthContext) -> bool:

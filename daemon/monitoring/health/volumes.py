@@ -25,8 +25,9 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
         return
     home = context.name_of(volume.node_id)
     for each in volume.problems:
-        if (name := _ALERT_BY_VOLUME_PROBLEM.get(each.kind)) is None:
+        if not (each.level or each.kind in _ALERT_BY_VOLUME_PROBLEM):
             continue
+        name = _ALERT_BY_VOLUME_PROBLEM.get(each.kind, names.VOLUME_NOTICE)
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
         if each.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
             hosts.update(context.away)

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any
 
-from daemon.monitoring.summaries.problems import last_run, node_problem, service_problem, volume_problem
+from daemon.monitoring.health.problems import Health
+from daemon.monitoring.summaries.problems import RowProblems
 from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
 from daemon.monitoring.summaries.tallies import Tallies, task_problem
 from daemon.monitoring.summaries.yielding import Yielder
@@ -22,7 +23,7 @@ from proto import objects_pb2 as objects
 from proto import summaries_pb2 as summaries
 from proto.http_pb2 import RouteView
 from proto.rollouts_pb2 import Rollout
-from proto.summaries_pb2 import Problem, Summary, SummaryPage
+from proto.summaries_pb2 import Summary, SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
 from raft.view import unfiltered
@@ -33,13 +34,21 @@ Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it
 class ListBuilder:
     """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
 
-    def __init__(self, store: Store, tallies: Tallies, leader_id: str) -> None:
+    def __init__(self, store: Store, tallies: Tallies, health: Health, leader_id: str) -> None:
         self.store, self.tallies, self.leader_id = store, tallies, leader_id
+        self.problems = RowProblems(store, health)
         self._tasks = unfiltered(store).table(objects.Task)
 
     @cached_property
     def services(self) -> dict[str, objects.Service]:
         return {service.meta.id: service for service in self.store.table(objects.Service)}
+
+    @cached_property
+    def _volumes_by_app(self) -> dict[tuple[str, str], list[objects.Volume]]:
+        found: dict[tuple[str, str], list[objects.Volume]] = {}
+        for volume in self.store.table(objects.Volume):
+            found.setdefault((tenant_of(volume), volume.app), []).append(volume)
+        return found
 
     async def page(self, query: Query) -> SummaryPage:
         """Returns the page that the query asks for. Raises Refused for an unknown node."""
@@ -82,7 +91,7 @@ class ListBuilder:
         words, node_id = words_of(query), self._node_id(query)
         async for node in Yielder(self._named(objects.Node, query)):
             meta = node.meta
-            if node_id not in ("", meta.id) or (query.problems and node_problem(node) is None):
+            if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
             if not words or has_words(words, meta.name, meta.id, node.address, *_labels(meta)):
                 found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
@@ -101,7 +110,7 @@ class ListBuilder:
         words = words_of(query)
         async for service in Yielder(self._named(objects.Service, query)):
             meta = service.meta
-            if query.service not in ("", meta.name) or (query.problems and self._problem(service) is None):
+            if query.service not in ("", meta.name) or (query.problems and not self._has_problem(service)):
                 continue
             if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
                 continue
@@ -115,7 +124,7 @@ class ListBuilder:
         words, node_id = words_of(query), self._node_id(query)
         async for volume in Yielder(self._named(objects.Volume, query)):
             meta = volume.meta
-            if node_id not in ("", volume.node_id) or (query.problems and volume_problem(volume) is None):
+            if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue
             if has_words(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
                 found.append((_key(volume), partial(self._volume_row, volume)))
@@ -179,8 +188,12 @@ class ListBuilder:
 
     # ---- their rows -----------------------------------------------------------------------------------
 
-    def _problem(self, service: objects.Service) -> Problem | None:
-        return service_problem(service, self.tallies.of(service))
+    def _has_problem(self, stored: Any) -> bool:
+        return self.problems.worst(stored) is not None
+
+    def _row_with_health(self, stored: Any, **details: Any) -> Summary:
+        worst = self.problems.worst(stored)
+        return _row(stored, worst.one_line_reason if worst else "", state=self.problems.state([stored]), **details)
 
     def _node_row(self, node: objects.Node) -> Summary:
         tasks = [task for task in self._tasks.by("node", node.meta.id) if task.service_id in self.services]
@@ -200,7 +213,7 @@ class ListBuilder:
             memory_bytes=node.description.memory_bytes,
             memory_reserved_bytes=sum(each.memory_reserved_bytes for each in reserved),
         )
-        return _row(node, _message(node_problem(node)), node=details)
+        return self._row_with_health(node, node=details)
 
     def _app_row(self, app: objects.App) -> Summary:
         services = self.store.table(objects.Service).by("app", (app.meta.tenant, app.meta.name))
@@ -212,11 +225,14 @@ class ListBuilder:
             job_count=len(services) - len(tallies),
             updated_unix_ms=app.meta.updated_unix_ms,
         )
-        worst = min(filter(None, map(self._problem, services)), key=lambda each: (each.kind, each.name), default=None)
-        return _row(app, f"{worst.name}: {worst.message}" if worst else "", app_summary=details)
+        parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
+        found = filter(None, map(self.problems.worst, parts))
+        worst = min(found, key=lambda each: (-each.state, each.subject.meta.name), default=None)
+        problem = f"{worst.subject.meta.name}: {worst.one_line_reason}" if worst else ""
+        return _row(app, problem, state=self.problems.state(parts), app_summary=details)
 
     def _service_row(self, service: objects.Service) -> Summary:
-        tally, problem, run = self.tallies.of(service), self._problem(service), last_run(service)
+        tally, problem = self.tallies.of(service), self.problems.worst(service)
         details = summaries.ServiceSummary(
             kind=service.spec.kind,
             image=service.spec.container.image,
@@ -228,12 +244,12 @@ class ListBuilder:
             rollout=service.rollout.state,
             rollout_message=service.rollout.message,
             removing=service.removing,
-            last_run=run.outcome if run else objects.JobRun.OUTCOME_NONE,
-            failed_task_id=problem.task_id if problem else "",
+            last_run=next((run.outcome for run in reversed(service.runs) if run.outcome), objects.JobRun.OUTCOME_NONE),
+            failed_task_id=problem.task.meta.id if problem and problem.task else "",
             ports=[port for port in service.spec.ports if port.published],
             updated_unix_ms=service.meta.updated_unix_ms,
         )
-        return _row(service, _message(problem), service=details)
+        return self._row_with_health(service, service=details)
 
     def _task_row(self, task: objects.Task) -> Summary:
         status = task.status
@@ -269,7 +285,7 @@ class ListBuilder:
             moving=volume.HasField("move"),
             removing=volume.removing,
         )
-        return _row(volume, _message(volume_problem(volume)), volume=details)
+        return self._row_with_health(volume, volume=details)
 
 
 def _route_row(view: RouteView) -> Summary:
@@ -310,7 +326,3 @@ def _task_key(service_key: str, task: objects.Task) -> str:
 
 def _labels(meta: objects.Meta) -> list[str]:
     return [f"{name}={value}" for name, value in meta.labels.items()]
-
-
-def _message(problem: Problem | None) -> str:
-    return problem.message if problem is not None else ""

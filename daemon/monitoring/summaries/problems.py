@@ -1,79 +1,78 @@
-"""Determines what is currently wrong with a host, a service or a volume. Pure."""
+"""Presents the cluster's problems in the lists and the overview. Pure."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Any
 
-from daemon.monitoring.summaries.tallies import Tally, task_problem
-from daemon.node.host.conditions import BLOCKING
+from daemon.monitoring.health.listing import VisibleProblems
+from daemon.monitoring.health.problems import Health, Problem
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
-from proto.summaries_pb2 import Problem
+from proto.alerts_pb2 import HEALTH_STATE_HEALTHY, HealthState
+from proto.summaries_pb2 import Problem as Entry
+from raft.store import Store
+from spec import alerts as names
+
+_KINDS = {
+    names.HOST_DOWN: Entry.KIND_NODE_DOWN,
+    names.HOST_SILENT: Entry.KIND_NODE_DOWN,
+    names.HOST_UNHEALTHY: Entry.KIND_NODE_UNFIT,
+    names.BELOW_REPLICAS: Entry.KIND_BELOW_REPLICAS,
+    names.ROLLOUT_STUCK: Entry.KIND_ROLLOUT_STUCK,
+    names.JOB_FAILED: Entry.KIND_JOB_FAILED,
+}
+_WITH_ROWS = (objects.Node, objects.Service, objects.Volume)
 
 
-def node_problem(node: objects.Node) -> Problem | None:
-    if node.state in (objects.NODE_STATE_DOWN, objects.NODE_STATE_SILENT):
-        word = "down" if node.state == objects.NODE_STATE_DOWN else "silent"
-        return _problem(Problem.KIND_NODE_DOWN, node, _joined(word, node.state_message), node.state_since_unix_ms)
-    if lacking := node.description.missing_features:
-        return _problem(Problem.KIND_NODE_UNFIT, node, _joined("gets no tasks", "; ".join(lacking)), 0)
-    for condition in node.conditions:
-        if condition.kind in BLOCKING:
-            message = _joined("gets no new tasks", condition.message)
-            return _problem(Problem.KIND_NODE_UNFIT, node, message, condition.since_unix_ms)
-    return None
+class RowProblems:
+    """Gives each row of one caller's lists its state and its worst problem."""
+
+    def __init__(self, store: Store, health: Health) -> None:
+        self._store, self._health, self._visible = store, health, VisibleProblems(store, health)
+
+    def state(self, subjects: Iterable[Any]) -> HealthState.ValueType:
+        found = (each for subject in subjects for each in self._health.of(subject.meta.id))
+        return max((each.state for each in found), default=HEALTH_STATE_HEALTHY)
+
+    def worst(self, subject: Any) -> Problem | None:
+        """`subject` must be one that the caller sees. Tasks that are only starting are no problem here."""
+        return next(filter(self._is_shown, self._health.of(subject.meta.id)), None)
+
+    def of_overview(self) -> Iterator[Problem]:
+        """Yields the worst problem of each host, service and volume, and those of other objects that have no cause."""
+        for subject_id, (first, *_) in self._health.by_subject.items():
+            if not isinstance(first.subject, _WITH_ROWS):
+                yield from (each for each in self._visible.of(subject_id) if not self._has_cause(each))
+            elif self._store.get(type(first.subject), subject_id) and (worst := self.worst(first.subject)):
+                yield worst
+
+    def entry(self, problem: Problem) -> Entry:
+        subject, task = problem.subject, problem.task or objects.Task()
+        return Entry(
+            kind=kind_of(problem),
+            id=subject.meta.id,
+            name=subject.meta.name,
+            tenant=problem.tenant,
+            app=app_of(subject),
+            message=problem.one_line_reason,
+            since_unix_ms=problem.since_unix_ms,
+            task_id=task.meta.id,
+            task_name=task.meta.name,
+            current=self._visible.with_causes(problem) if self._visible.without_causes(problem) else None,
+        )
+
+    def _is_shown(self, problem: Problem) -> bool:
+        """Whoever sees a host also sees that it is down, but not its other problems."""
+        is_visible = kind_of(problem) == Entry.KIND_NODE_DOWN or self._visible.without_causes(problem) is not None
+        return is_visible and not problem.starting
+
+    def _has_cause(self, problem: Problem) -> bool:
+        return bool(self._visible.with_causes(problem).causes)
 
 
-def service_problem(service: objects.Service, tally: Tally) -> Problem | None:
-    if service.removing:
-        return None
-    rollout, suspect = service.rollout, tally.suspect
-    reason = task_problem(suspect) if suspect is not None else ""
-    if tally.ready < tally.wanted:
-        kind = Problem.KIND_BELOW_REPLICAS if tally.ready else Problem.KIND_SERVICE_DOWN
-        message = _joined(f"{tally.ready} of {tally.wanted} ready", reason)
-        found = _problem(kind, service, message, tally.since_unix_ms)
-    elif rollout.state == rollout.STATE_FAILED or (rollout.state == rollout.STATE_GOING and _waits(rollout, reason)):
-        word = "has failed" if rollout.state == rollout.STATE_FAILED else "is held up"
-        message = _joined(f"its rollout {word}", rollout.message or reason)
-        found = _problem(Problem.KIND_ROLLOUT_STUCK, service, message, rollout.started_unix_ms)
-    elif (run := last_run(service)) is not None and run.outcome == run.OUTCOME_FAILED and not service.spec.job.once:
-        message = _joined(f"run {run.number} failed", run.message)
-        found = _problem(Problem.KIND_JOB_FAILED, service, message, run.finished_unix_ms)
-    else:
-        return None
-    if suspect is not None:
-        found.task_id, found.task_name = suspect.meta.id, suspect.meta.name
-    return found
-
-
-def volume_problem(volume: objects.Volume) -> Problem | None:
-    message = next((each.message for each in volume.problems if each.level), volume.problem)
-    return _problem(Problem.KIND_VOLUME, volume, message, 0) if message and not volume.removing else None
-
-
-def last_run(service: objects.Service) -> objects.JobRun | None:
-    """Returns the job's newest finished run."""
-    return next((run for run in reversed(service.runs) if run.outcome), None)
-
-
-def _waits(rollout: objects.Rollout, reason: str) -> bool:
-    """Returns whether the rollout is held up. A rollback's message gives its cause, so it does not count."""
-    return bool(reason or (rollout.message and not rollout.back_to))
-
-
-def _joined(what: str, why: str) -> str:
-    return f"{what}: {why}" if why else what
-
-
-def _problem(kind: Problem.Kind.ValueType, stored: Any, message: str, since_unix_ms: int) -> Problem:
-    meta = stored.meta
-    return Problem(
-        kind=kind,
-        id=meta.id,
-        name=meta.name,
-        tenant="" if isinstance(stored, objects.Node) else meta.tenant,
-        app=app_of(stored),
-        message=message,
-        since_unix_ms=since_unix_ms,
-    )
+def kind_of(problem: Problem) -> Entry.Kind.ValueType:
+    if isinstance(problem.subject, objects.Volume):
+        return Entry.KIND_VOLUME
+    kind = _KINDS.get(problem.name, Entry.KIND_OTHER)
+    return Entry.KIND_SERVICE_DOWN if kind == Entry.KIND_BELOW_REPLICAS and problem.critical else kind

@@ -8,7 +8,7 @@ from typing import Any
 
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, done_well, end_reason, ended, is_history, serving, succeeded
+from daemon.state.tasks import alive, done_well, end_reason, ended, is_history, serving, succeeded
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -24,8 +24,6 @@ class Tally:
     task_count: int = 0
     history_count: int = 0
     troubled_count: int = 0
-    suspect: objects.Task | None = None  # the task that best explains why one is missing
-    since_unix_ms: int = 0  # when the trouble in its slot began
 
 
 class Tallies:
@@ -72,8 +70,6 @@ def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
                 continue
         tally.history_count += is_history(task)
         tally.troubled_count += bool(task_problem(task))
-    if tally.updated < len(tasks):
-        _find_suspect(tally, tasks)
     return tally
 
 
@@ -94,22 +90,3 @@ def _has_failed(task: objects.Task) -> bool:
     if task.status.state != objects.TASK_STATE_EXITED:
         return task.status.state == objects.TASK_STATE_FAILED
     return not (task.interrupted or done_well(task) or (is_job(spec_of(task)) and succeeded(task)))
-
-
-def _find_suspect(tally: Tally, tasks: Sequence[objects.Task]) -> None:
-    """Picks the task that best explains a shortfall. A failed task beats a waiting one, since it has a log."""
-    slots: dict[int, list[objects.Task]] = {}
-    for task in sorted(tasks, key=age_key, reverse=True):
-        slots.setdefault(task.slot, []).append(task)
-    found = []
-    for newest_first in slots.values():
-        if serving(newest_first[0]):
-            continue
-        last = next((task for task in newest_first if ended(task) or serving(task)), None)
-        suspect = last if last is not None and _has_failed(last) else newest_first[0]
-        if _has_failed(suspect) or alive(suspect):
-            first = next((task for task in newest_first if not task.attempt), newest_first[-1])
-            rank = (_has_failed(suspect), bool(task_problem(suspect)), age_key(suspect))
-            found.append((rank, suspect, first.status.finished_unix_ms or first.meta.created_unix_ms))
-    if found:
-        _, tally.suspect, tally.since_unix_ms = max(found, key=lambda each: each[0])

@@ -44,6 +44,7 @@ from daemon.monitoring.doctor.agent import DoctorAgent
 from daemon.monitoring.doctor.host_context import HostContext
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.log import EventLog
+from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.network.ingress.agent import ProxyAgent
 from daemon.network.ingress.secret_server import secret_sources
 from daemon.network.regions.controller import RegionController
@@ -72,6 +73,7 @@ from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
 from daemon.workloads.images.pulls import ImagePulls
 from daemon.workloads.images.transfer_limits import TransferLimiter
+from daemon.workloads.images.updates import ImageUpdates
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.objects_pb2 import Cluster
 from proto.process import clock
@@ -88,6 +90,8 @@ class VoterParts:
     audit: Recorder
     regions: RegionController
     pulls: ImagePulls
+    image_updates: ImageUpdates
+    health: HealthTrackers
     backups: ScheduledBackups
 
 
@@ -230,13 +234,17 @@ class Parts:
     def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
         state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs
         intake = TransferLimiter(voter.store, room, state_folder / INCOMING)
+        pulls = ImagePulls(voter, self.runtime.images, intake, self.images.changed)
+        updates = ImageUpdates(voter, pulls)
         return VoterParts(
             voter,
             EventArchive(voter.store, self.events, state_folder / "raft", statvfs),  # removed when the host leaves
             AuditIndex(voter.store),
             Recorder(voter, statvfs),
             RegionController(voter, Links(voter, self.machine.sockets)),
-            ImagePulls(voter, self.runtime.images, intake, self.images.changed),
+            pulls,
+            updates,
+            HealthTrackers(voter, lambda: updates.of_services),
             ScheduledBackups(self.config.backup, voter.member, self.identity, self.file_archives, clock.unix_ms),
         )
 

@@ -1,6 +1,8 @@
 """What harms users, or leaves the cluster unprotected, becomes an alert without any setup."""
 
+from daemon.monitoring.doctor.findings import cluster as of_cluster
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
+from daemon.monitoring.health.findings import LISTED_CHECKS, WHY_NOT_LISTED
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
 from daemon.node.host.facts import Disk
 from tests.simulated.access.accounts import create_token, with_token
@@ -131,3 +133,16 @@ def test_lines_that_a_rule_has_missed_are_reported(make):
 
 def test_each_check_of_a_host_raises_an_alert_or_says_why_not():
     assert {*CHECKS, *MACHINE_CHECKS} <= ALERT_BY_CHECK.keys() ^ WHY_NOT_REPORTED.keys()
+
+
+def test_each_check_of_the_cluster_raises_an_alert_or_says_why_not():
+    assert {*of_cluster.CHECKS} == {*LISTED_CHECKS} ^ WHY_NOT_LISTED.keys()
+
+
+def test_a_port_at_an_address_that_no_host_has(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(app(web={"ports": ["198.51.100.7:8080:8000"]}), "-d")
+    assert "198.51.100.7" in watch.fires("address-failing", "shop/web").reason
+    cluster.deploy(app(web={}))
+    watch.all_resolve()

@@ -1,18 +1,67 @@
-"""Finds problems with the cluster's addresses. Pure."""
+"""Finds problems with the addresses of the cluster and of its services. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 
 from daemon.monitoring.doctor.findings.builders import error, warning
 from daemon.state.cluster_addresses import is_private
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.rehearsal import is_rehearsal
 from daemon.state.routes import serves_ingress
+from daemon.state.tenants import name_in_cluster
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.doctor_pb2 import Finding
 from raft.store import Store
 
 CHECK = "cluster addresses"
+
+
+@dataclass(frozen=True)
+class HostAddresses:
+    """Says which addresses the hosts can serve. A member is None if that cannot be judged."""
+
+    known: Collection[str] | None  # the hosts' own and the floating ones
+    held: Collection[str] | None  # the floating ones that have a holder
+
+    @classmethod
+    def of(cls, store: Store) -> HostAddresses:
+        nodes = store.table(objects.Node)
+        known = {address for node in nodes for address in (*node.description.addresses, node.address)}
+        known.update(address for each in store.table(objects.Service) for address in each.spec.floating_addresses)
+        reported = all(node.description.addresses for node in nodes if node.state == objects.NODE_STATE_READY)
+        leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
+        held = {lease.meta.name.removeprefix(FLOATING_PREFIX) for lease in leases if lease.holder_id}
+        return cls(known if reported else None, None if is_rehearsal(store) else held)
+
+
+def has_own_addresses(spec: objects.ServiceSpec) -> bool:
+    return bool(spec.floating_addresses) or any(map(_is_bound_to_one_address, spec.ports))
+
+
+def unserved_addresses(service: objects.Service, addresses: HostAddresses) -> Iterator[Finding]:
+    """Finds ports that are published at an address that no host has, and floating addresses that no host holds."""
+    name = name_in_cluster(service)
+    for port in filter(_is_bound_to_one_address, service.spec.ports):
+        if addresses.known is not None and port.host_ip not in addresses.known:
+            yield error(
+                "published ports",
+                f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
+                "correct the address in the Compose file, or give it to a host",
+            )
+    for address in service.spec.floating_addresses:
+        if not service.removing and addresses.held is not None and address not in addresses.held:
+            yield warning(
+                "floating addresses",
+                f"no host holds {address}, the floating address of {name}",
+                "a host must be up, with an interface whose network has this address",
+            )
+
+
+def _is_bound_to_one_address(port: objects.PortSpec) -> bool:
+    return bool(port.published and port.host_ip) and not port.host_ip.startswith("127.") and port.host_ip != "::1"
 
 
 def address_failures(address: ClusterAddress) -> Iterator[Finding]:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
-from itertools import islice
 from statistics import median
 
 from daemon.leader.reports.conditions import PATH_KINDS
@@ -17,7 +16,6 @@ from daemon.monitoring.doctor.findings.certificates import certificate_findings
 from daemon.monitoring.doctor.findings.faults import fault_findings
 from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
 from daemon.monitoring.doctor.findings.rehearsal import rehearsal_finding
-from daemon.monitoring.doctor.findings.services import ServiceHealth
 from daemon.monitoring.doctor.findings.tokens import token_findings
 from daemon.monitoring.doctor.findings.zones import zone_findings
 from daemon.node.host.conditions import (
@@ -56,6 +54,7 @@ DOWN_ADVICE = (
     "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; only if it is "
     "lost with its volumes: `fairway node rm --force`"
 )
+SILENT_ADVICE = "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there"
 KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
 VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
 CLUSTER = "cluster"
@@ -69,6 +68,7 @@ CHECKS = (
     "certificate authority",
     "services",
     "published ports",
+    "floating addresses",
     "cluster addresses",
     "encryption",
     "conditions",
@@ -103,7 +103,6 @@ class ClusterFacts:
     tasks: Sequence[objects.Task]
     now_unix_ms: int
     ca_left_ms: int | None = None
-    floating_held: Collection[str] = ()  # floating addresses that a host holds
     rebalance_pending: bool = False  # a host came back too late for its tasks
     webhooks: Sequence[Webhook] = ()
     certificates: Sequence[Certificate] = ()
@@ -126,10 +125,8 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_hosts(facts),
         *_versions(facts, names),
         *_clocks(facts, names),
-        *islice(_services(facts), SERVICES_MAX),
         *fault_findings(facts.faults),
         *_misplaced(facts),
-        *islice(_published(facts), SERVICES_MAX),
         *_encryption(facts),
         *_webhooks(facts),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
@@ -268,7 +265,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts",
                 "the host answers, its fairwayd does not: its tasks keep running, and are replaced "
                 "if it does not come back",
-                "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there",
+                SILENT_ADVICE,
             )
         elif isinstance(answer, str):
             finding = error(
@@ -333,15 +330,6 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
         yield (finding)
 
 
-def _services(facts: ClusterFacts) -> list[Finding]:
-    """Returns the findings of all services, the worst first."""
-    by_service: dict[str, list[objects.Task]] = {}
-    for task in facts.tasks:
-        by_service.setdefault(task.service_id, []).append(task)
-    healths = (ServiceHealth(each, by_service.get(each.meta.id, ()), facts.now_unix_ms) for each in facts.services)
-    return sorted((finding for health in healths for finding in health.findings()), key=lambda each: -each.level)
-
-
 def _misplaced(facts: ClusterFacts) -> list[Finding]:
     """Returns warnings for tasks that are no longer allowed on their host and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
@@ -358,30 +346,6 @@ def _misplaced(facts: ClusterFacts) -> list[Finding]:
         )
         for (tenant, name, why), tasks in sorted(services.items())
     ][:SERVICES_MAX]
-
-
-def _published(facts: ClusterFacts) -> Iterator[Finding]:
-    """Finds ports published at an address that no host has, and floating addresses that no host holds."""
-    known = {address for node in facts.nodes for address in (*node.description.addresses, node.address)}
-    told = all(node.description.addresses for node in facts.nodes if node.state == objects.NODE_STATE_READY)
-    floating = {address for service in facts.services for address in service.spec.floating_addresses}
-    for service in facts.services:
-        name = name_in_cluster(service)
-        for port in service.spec.ports:
-            lost = port.host_ip and port.host_ip not in known | floating and not port.host_ip.startswith("127.")
-            if told and port.published and lost and port.host_ip != "::1":
-                yield error(
-                    "published ports",
-                    f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
-                    "correct the address in the Compose file, or give it to a host",
-                )
-        for address in service.spec.floating_addresses:
-            if not (service.removing or facts.rehearsal) and address not in facts.floating_held:
-                yield warning(
-                    "floating addresses",
-                    f"no host holds {address}, the floating address of {name}",
-                    "a host must be up, with an interface whose network has this address",
-                )
 
 
 def _encryption(facts: ClusterFacts) -> Iterator[Finding]:

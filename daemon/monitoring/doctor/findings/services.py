@@ -1,21 +1,20 @@
-"""Finds the problems of one service, for `doctor` and for alerts. Pure."""
+"""Finds the problems of one service in its tasks, runs and rollout. Pure."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, shown_note, warning
+from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.findings.jobs import why_overdue
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import WINDOW_MS_DEFAULT, age_key, alive, end_reason, ended, ran_for_ms, succeeded, wanted
-from daemon.state.tenants import advice_on, name_in_cluster, tenant_of
+from daemon.state.tenants import advice_on, tenant_of
 from proto import objects_pb2 as objects
-from proto.doctor_pb2 import Finding
 from spec.words import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
@@ -33,6 +32,7 @@ class ServiceProblem:
     message: str
     advice: str
     task: objects.Task | None = None
+    since_unix_ms: int = 0  # 0: not known
 
 
 class ServiceHealth:
@@ -59,21 +59,6 @@ class ServiceHealth:
         recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + age_ms)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
 
-    def findings(self) -> Iterator[Finding]:
-        name = name_in_cluster(self.service)
-        if (stopped := self.disk_stop()) is not None:
-            yield (error if self.is_down else warning)("disk", stopped.message, stopped.advice)
-            if all(map(is_disk_stopped, self.unready)):
-                return
-        for trouble in filter(None, (self.failed_run(), self.overdue_run())):
-            yield warning("services", f"job {name}: {trouble.message}", trouble.advice)
-        if (back := self.automatic_rollback()) is not None:
-            yield shown_note("services", f"{name}: {back.message}", back.advice)
-        if (short := self.shortfall()) is not None:
-            yield (error if self.is_down else warning)("services", f"{name}: {short.message}", short.advice)
-        for trouble in filter(None, (self.oom_kill() or self.restart_loop(), self.stuck_rollout())):
-            yield warning("services", f"{name}: {trouble.message}", trouble.advice)
-
     def shortfall(self) -> ServiceProblem | None:
         if self.ready >= self.wanted:
             return None
@@ -84,7 +69,17 @@ class ServiceHealth:
             f"{self.ready} of {self.wanted} tasks are ready ({why})",
             "`fairway ps {name}` and `fairway logs {name}` say more",
             self.crashes[-1] if self.crashes else max(ran or self.unready, key=age_key, default=None),
+            self._unready_since_unix_ms(),
         )
+
+    def _unready_since_unix_ms(self) -> int:
+        """Returns when the oldest series of failed or waiting tasks began, as far as the stored tasks tell."""
+        firsts: dict[int, objects.Task] = {}
+        slots = {task.slot for task in self.unready}
+        for task in sorted((each for each in self.tasks if each.slot in slots), key=age_key):
+            if not task.attempt or task.slot not in firsts:
+                firsts[task.slot] = task
+        return min((each.status.finished_unix_ms or each.meta.created_unix_ms for each in firsts.values()), default=0)
 
     def restart_loop(self) -> ServiceProblem | None:
         if is_job(self.service.spec) or not self.crashes:
@@ -131,6 +126,7 @@ class ServiceHealth:
             f"its last run, {runs[-1].number}, has failed ({runs[-1].message})",
             "`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again",
             max(failed, key=age_key, default=None),
+            runs[-1].finished_unix_ms,
         )
 
     def overdue_run(self) -> ServiceProblem | None:
@@ -153,6 +149,7 @@ class ServiceHealth:
             f"its new version was rolled back to revision {rollout.back_to}: {rollout.message}",
             "see `fairway logs {name}`, and deploy a corrected version",
             max(filter(_crashed, left), key=age_key, default=None),
+            rollout.started_unix_ms,
         )
 
     def stuck_rollout(self) -> ServiceProblem | None:
@@ -165,7 +162,7 @@ class ServiceHealth:
         task = max(unready, key=lambda each: (ended(each), age_key(each)), default=None)
         advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
-            return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task)
+            return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
         if rollout.state != objects.Rollout.STATE_GOING or (rollout.settled_unix_ms and not rollout.message):
             return None
         moved_unix_ms = max(
@@ -176,10 +173,10 @@ class ServiceHealth:
             return None
         why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
         words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
-        return self._trouble(words.removesuffix(": "), advice, task)
+        return self._trouble(words.removesuffix(": "), advice, task, moved_unix_ms)
 
-    def _trouble(self, message: str, advice: str, task: objects.Task | None) -> ServiceProblem:
-        return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task)
+    def _trouble(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
+        return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task, since_unix_ms)
 
 
 def start_period_ms(spec: objects.ServiceSpec) -> int:

@@ -17,4 +17,4 @@ class ControlProblems:
     async def list_problems(self, request: ListProblemsRequest, call: Call) -> ListProblemsReply:
         store = await call.current_store()
         health = await self._trackers.of(call.leading()).current()
-        return list_problems(store, health.problems, request.target)
+        return list_problems(store, health, request.target)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -13,6 +13,7 @@ from daemon.access.filters import check_app
 from daemon.access.views import summary_view
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.filter import EventFilter
+from daemon.monitoring.health.problems import Health
 from daemon.monitoring.summaries.histories import audit_page, event_page, newest_events
 from daemon.monitoring.summaries.lists import ListBuilder
 from daemon.monitoring.summaries.overview import overview_of
@@ -39,20 +40,22 @@ POLL_INTERVAL_S = 5.0  # between checks for a leader; the watch ends if two in a
 class ControlSummaries:
     """Runs on any voter that is up to date."""
 
-    def __init__(self, tallies: Tallies, events: EventArchive, audit: AuditIndex) -> None:
-        self._tallies, self._events, self._audit = tallies, events, audit
+    def __init__(
+        self, tallies: Tallies, health: Callable[[], Awaitable[Health]], events: EventArchive, audit: AuditIndex
+    ) -> None:
+        self._tallies, self._health, self._events, self._audit = tallies, health, events, audit
 
     async def list_summaries(self, query: Query, call: Call) -> SummaryPage:
         _check(call, [query])
         await call.current_store()
         revision = call.store.revision
-        page = await self._page(call, self._lists(call), query)
+        page = await self._page(call, await self._lists(call), query)
         page.revision = revision
         return page
 
     async def get_overview(self, _request: summaries.GetOverviewRequest, call: Call) -> summaries.Overview:
         await call.current_store()
-        return await self._overview(call, self._lists(call))
+        return await self._overview(call, await self._lists(call))
 
     async def watch(self, request: summaries.WatchRequest, call: Call, send: Send) -> None:
         """Streams changes. Keeps only what it sent last, so a slow reader skips states and costs no memory."""
@@ -74,7 +77,7 @@ class ControlSummaries:
             await call.meter.pay(1 + len(request.queries))
 
     async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _Sent) -> summaries.WatchReply:
-        reply, lists = summaries.WatchReply(), self._lists(call)
+        reply, lists = summaries.WatchReply(), await self._lists(call)
         for position, query in enumerate(request.queries):
             if (change := sent.change(position, await self._page(call, lists, query))) is not None:
                 reply.pages.append(change)
@@ -83,9 +86,10 @@ class ControlSummaries:
             reply.overview.CopyFrom(overview)
         return reply
 
-    def _lists(self, call: Call) -> ListBuilder:
+    async def _lists(self, call: Call) -> ListBuilder:
+        health = await self._health()
         store = summary_view(call.store, call.access_now())
-        return ListBuilder(store, self._tallies, call.member.status().leader_id or "")
+        return ListBuilder(store, self._tallies, health, call.member.status().leader_id or "")
 
     async def _page(self, call: Call, lists: ListBuilder, query: Query) -> SummaryPage:
         if query.kind == Query.KIND_EVENT:

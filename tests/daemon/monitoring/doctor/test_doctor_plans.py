@@ -16,6 +16,7 @@ from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.metrics import LABEL_SETS_MAX, Registry
 from daemon.state.draft import Draft
+from daemon.state.leases import FLOATING_PREFIX
 from net.differences import DEVICE, Difference
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftMemberView, RaftStatusReply
@@ -23,6 +24,7 @@ from proto.doctor_pb2 import FINDING_LEVEL_ERROR, FINDING_LEVEL_WARNING, Examine
 from proto.host_pb2 import HostReport
 from proto.webhooks_pb2 import Webhook
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.monitoring.problems import findings_of_services, store_of
 from tests.daemon.plans import transaction_of
 
 GIB = 1 << 30
@@ -153,6 +155,11 @@ def found(**changes: Any) -> list[tuple[str, str, str]]:
     return [(each.where, each.check, each.message) for each in cluster_findings(replace(FACTS, **changes))]
 
 
+def of_services(*stored: Any) -> list[tuple[str, str, str]]:
+    findings = findings_of_services(store_of(*stored), FACTS.now_unix_ms)
+    return [(each.where, each.check, each.message) for each in findings]
+
+
 def test_full_disks_of_voters_are_to_be_emptied_first() -> None:
     members = [RaftMemberView(node_id=f"id-{name}", name=name, voter=True, disk_full=name != "c") for name in NAMES]
     lost = RaftStatusReply(voter_count=3, voters_up=1, quorum=False, summary="no majority: 1 of 3", members=members)
@@ -222,11 +229,11 @@ def test_a_job_whose_last_run_failed_is_told_and_one_that_is_done_is_not() -> No
     run = objects.JobRun(number=4, outcome=objects.JobRun.OUTCOME_FAILED, message="work.1: exit code 3")
     spec = objects.ServiceSpec(kind=objects.SERVICE_KIND_JOB, replicas=2)
     service = objects.Service(meta=objects.Meta(id="s", name="work"), app="shop", spec=spec, runs=[run])
-    assert found(services=[service]) == [
+    assert of_services(service) == [
         ("cluster", "services", "job shop/work: its last run, 4, has failed (work.1: exit code 3)")
     ]
     service.runs[0].outcome = objects.JobRun.OUTCOME_SUCCEEDED
-    assert found(services=[service]) == []
+    assert of_services(service) == []
 
 
 def test_services_without_enough_ready_tasks_say_why() -> None:
@@ -237,11 +244,11 @@ def test_services_without_enough_ready_tasks_say_why() -> None:
         desired=objects.DESIRED_STATE_RUNNING,
         status=objects.TaskStatus(state=objects.TASK_STATE_RUNNING, health=objects.HEALTH_UNHEALTHY, message="exit 1"),
     )
-    assert found(services=[service], tasks=[ready, ready]) == []
-    assert found(services=[service], tasks=[ready, sick]) == [
+    assert of_services(service, ready, ready) == []
+    assert of_services(service, ready, sick) == [
         ("cluster", "services", "shop/web: 1 of 2 tasks are ready (its health check fails: exit 1)")
     ]
-    levels = [each.level for each in cluster_findings(replace(FACTS, services=[service], tasks=[sick]))]
+    levels = [each.level for each in findings_of_services(store_of(service, sick), FACTS.now_unix_ms)]
     assert levels == [FINDING_LEVEL_ERROR]
 
 
@@ -344,9 +351,11 @@ def test_ports_at_addresses_that_no_host_has_and_floating_addresses_that_nobody_
         ("cluster", "published ports", "shop/web publishes port 80 at 192.0.2.99 only, which no host has"),
         ("cluster", "floating addresses", "no host holds 192.0.2.20, the floating address of shop/web"),
     ]
-    assert found(nodes=nodes, services=[service]) == words
-    assert found(nodes=nodes, services=[service], floating_held={"192.0.2.20"}) == words[:1]
-    assert found(services=[service], floating_held={"192.0.2.20"}) == []  # no host has told its addresses yet
+    held = objects.Lease(kind=objects.Lease.KIND_FLOATING_ADDRESS, holder_id="id-a")
+    held.meta.name = f"{FLOATING_PREFIX}192.0.2.20"
+    assert of_services(service, *nodes) == words
+    assert of_services(service, *nodes, held) == words[:1]
+    assert of_services(service, *FACTS.nodes, held) == []  # no host has told its addresses yet
 
 
 def test_hosts_that_cannot_encrypt_are_named() -> None:

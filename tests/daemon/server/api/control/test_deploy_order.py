@@ -23,6 +23,7 @@ from proto.doctor_pb2 import Finding
 from proto.why_pb2 import WhyRequest
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.monitoring.problems import findings_of_services
 from tests.daemon.plans import run_plan, transaction_of
 
 Dependency = objects.Dependency
@@ -306,7 +307,8 @@ def findings(model: ClusterModel) -> list[Finding]:
     nodes, services, tasks = tables
     raft = control.RaftStatusReply(quorum=True, voter_count=3, voters_up=3)
     facts = ClusterFacts(nodes, {}, raft, services, tasks, model.now_unix_ms)
-    return [finding for finding in cluster_findings(facts) if finding.check == "services"]
+    found = [*findings_of_services(model.store, model.now_unix_ms), *cluster_findings(facts)]
+    return [finding for finding in found if finding.check == "services"]
 
 
 def test_what_has_done_its_work_is_not_missed() -> None:

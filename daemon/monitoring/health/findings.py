@@ -1,0 +1,70 @@
+"""Presents the problems of services as findings of `doctor`, and says which of its checks raise alerts. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from daemon.monitoring.doctor.findings.builders import error, shown_note, warning
+from daemon.monitoring.doctor.findings.cluster import CLUSTER, SERVICES_MAX
+from daemon.monitoring.health.problems import Health, Problem
+from daemon.state.tenants import name_in_cluster
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from spec import alerts as names
+
+# These checks of the cluster share their findings with the list of problems.
+LISTED_CHECKS = (
+    "voters",
+    "hosts",
+    "certificate authority",
+    "services",
+    "published ports",
+    "floating addresses",
+    "cluster addresses",
+    "encryption",
+    "conditions",
+    "route certificates",
+    "regions",
+    "volumes",
+    "backups",
+    "maintenance",
+    "planners",
+    "tokens",
+)
+WHY_NOT_LISTED = {
+    "quorum": "a cluster without a majority cannot store an alert; its heartbeats stop instead",
+    "webhooks": "the alert might go to the receiver that fails; heartbeats stop while a receiver takes no alerts",
+    "clocks": "comparing them takes a call to every host; a clock that is far off raises host-unhealthy",
+    "versions": "they differ during every upgrade; one that stops raises maintenance-stuck",
+    "zones": "it is advice on where voters are placed",
+}
+
+_OUTAGES = (names.BELOW_REPLICAS, names.ROUTE_FAILING, names.ADDRESS_FAILING)
+_NOTES = (names.ROLLED_BACK, names.IMAGE_OUTDATED)
+
+
+def service_findings(health: Health) -> list[Finding]:
+    """Returns the findings of all services, the worst first."""
+    of_services = (each for each in health.by_subject.values() if isinstance(each[0].subject, objects.Service))
+    found = sorted((each for problems in of_services for each in _findings(problems)), key=lambda each: -each.level)
+    if left_out := found[SERVICES_MAX:]:
+        found[SERVICES_MAX:] = [shown_note("services", f"and {len(left_out)} more", "`fairway why` lists them")]
+    for finding in found:
+        finding.where = CLUSTER
+    return found
+
+
+def _findings(problems: Sequence[Problem]) -> Iterator[Finding]:
+    """Yields the findings for the problems of one service."""
+    for problem in problems:
+        if problem.name == names.PLANNER_FAILING:
+            continue  # `doctor` lists the faults of all kinds of objects together
+        is_outage = problem.critical and problem.name in _OUTAGES
+        make = error if is_outage else shown_note if problem.name in _NOTES else warning
+        if problem.name == names.DISK_OVERUSE:
+            yield make("disk", problem.reason, problem.advice)
+        elif problem.check:
+            yield make(problem.check, problem.reason, problem.advice)
+        else:
+            kind = "job " if problem.name in (names.JOB_FAILED, names.JOB_OVERDUE) else ""
+            yield make("services", f"{kind}{name_in_cluster(problem.subject)}: {problem.reason}", problem.advice)
