@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.monitoring.webhooks import http
-from tests.simulated.receivers import Receivers
+from tests.simulated.receivers import Receivers, installed
 from tests.simulated.world.cluster import STORY_LINES_MAX, Cluster, simulated_cluster
 from tests.simulated.world.regions import World, simulated_world
 
@@ -86,7 +85,6 @@ def passphrase(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.fixture
-def receivers(monkeypatch: pytest.MonkeyPatch) -> Receivers:
-    found = Receivers()
-    monkeypatch.setattr(http, "post", found.post)
-    return found
+def receivers() -> Iterator[Receivers]:
+    with installed() as found:
+        yield found

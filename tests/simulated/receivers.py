@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
+import pytest
 import trio
 
+from daemon.monitoring.webhooks import http
 from daemon.monitoring.webhooks.answer import DeliveryResult
 
 
@@ -34,6 +37,13 @@ class Receivers:
 
     def titles(self, name: str) -> list[str]:
         return [each["text"].splitlines()[0].removesuffix(" (simulated)") for each in self.bodies[name]]
+
+
+@contextlib.contextmanager
+def installed() -> Iterator[Receivers]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(http, "post", (receivers := Receivers()).post)
+        yield receivers
 
 
 def create(caller: Any, name: str, kind: str = "slack", *options: str) -> None:

@@ -13,6 +13,7 @@ import pytest
 from tests.churn.workload import ROOT
 from tests.simulated.disorder import __main__ as command
 from tests.simulated.disorder import run as running
+from tests.simulated.disorder.bad_day import KINDS
 from tests.simulated.disorder.faults import WEIGHTS
 from tests.simulated.disorder.run import run
 from tests.simulated.judge.record import Rule
@@ -32,7 +33,7 @@ def test_many_seeds_pass_and_exercise_every_rule_and_fault(seeds: range) -> None
     results = [run(seed) for seed in seeds]
     assert {result.seed: result.problem for result in results if result.problem} == {}
     assert set(sum((result.counts["checks"] for result in results), Counter())) == set(Rule)
-    assert set(sum((result.counts["faults"] for result in results), Counter())) == set(WEIGHTS)
+    assert set(sum((result.counts["faults"] for result in results), Counter())) - set(KINDS) == set(WEIGHTS)
 
 
 def test_seed_gives_the_same_trace_twice_and_in_another_process() -> None:

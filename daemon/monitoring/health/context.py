@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.monitoring.doctor.findings.addresses import HostAddresses
-from daemon.monitoring.health.paths import FailingPath, failing_paths
+from daemon.monitoring.health.paths import BlockedPaths, FailingPath, failing_paths
 from daemon.state.cordons import cordons_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
@@ -39,6 +39,10 @@ class HealthContext:
     @cached_property
     def failing_paths(self) -> Mapping[str, set[FailingPath]]:
         return failing_paths(self.store)
+
+    @cached_property
+    def blocked_paths(self) -> BlockedPaths:
+        return BlockedPaths(self.store, self.failing_paths)
 
     @cached_property
     def addresses(self) -> HostAddresses:

@@ -1,13 +1,17 @@
-"""Decides which host to name for the paths between hosts that fail their probes. Pure."""
+"""Decides which host to name for paths that fail their probes, and which tasks those paths cut off. Pure."""
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from daemon.leader.reports.conditions import BLOCKED_PATH_KINDS, PATH_KINDS
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from raft.store import Store
+
+FAR_ENDS_MAX = 20  # a host that is cut off from more than these has few of the clients of any one of them
 
 
 class FailingPath(NamedTuple):
@@ -34,6 +38,40 @@ def failing_paths(store: Store) -> dict[str, set[FailingPath]]:
         for node_id, paths in ends.items()
         if (own := {each for each in paths if rank[each.peer_id] < rank[node_id]})
     }
+
+
+class BlockedPaths:
+    """Says which hosts have clients that cannot reach a task. `failing` is the result of `failing_paths`."""
+
+    def __init__(self, store: Store, failing: Mapping[str, set[FailingPath]]) -> None:
+        self._store = store
+        self._networks: dict[str, set[str]] = {}
+        self.by_host: dict[str, dict[str, str]] = {}  # by the task's host, then the client's: the id of the host named
+        for node_id, paths in failing.items():
+            peers = sorted({each.peer_id for each in paths if each.is_blocked})
+            for peer_id in peers:
+                self.by_host.setdefault(node_id, {})[peer_id] = node_id
+                if len(peers) <= FAR_ENDS_MAX:
+                    self.by_host.setdefault(peer_id, {})[node_id] = node_id
+
+    def service_ids(self) -> set[str]:
+        """Returns the services that may be affected."""
+        return {task.service_id for each in self.by_host for task in self._store.table(objects.Task).by("node", each)}
+
+    def cutting_off(self, task: objects.Task, is_public: bool) -> dict[str, str]:
+        """Returns the part of `by_host` that matters to the task. Every host has clients of a public service."""
+        blocked = self.by_host.get(task.node_id, {}) if serving(task) and task.address else {}
+        return {
+            peer_id: named_id
+            for peer_id, named_id in blocked.items()
+            if is_public or not self._networks_of(peer_id).isdisjoint(task.networks)
+        }
+
+    def _networks_of(self, node_id: str) -> set[str]:
+        if node_id not in self._networks:
+            tasks = filter(serving, self._store.table(objects.Task).by("node", node_id))
+            self._networks[node_id] = {network for task in tasks for network in task.networks}
+        return self._networks[node_id]
 
 
 def _reports_paths(node: objects.Node) -> bool:

@@ -14,6 +14,7 @@ from daemon.monitoring.health.problems import Key, Problem, from_finding, from_s
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state.dependencies import waits_for
+from daemon.state.routes import has_routes
 from daemon.state.services import volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
@@ -22,6 +23,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings
 from proto.image_updates_pb2 import ImageUpdate
 from spec import alerts as names
+from spec.words import names_text
 
 START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
 DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
@@ -40,6 +42,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     if service.spec.job.once:
         return
     found = list(_of_tasks(health, context))
+    found += _of_paths(health, context)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
     if has_own_addresses(service.spec):
@@ -96,6 +99,28 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
         yield Problem(names.JOB_FAILED, service, excused=True)
+
+
+def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+    """Reports ready tasks that some of their clients cannot reach."""
+    service, paths = health.service, context.blocked_paths
+    if not paths.by_host or not health.wanted:
+        return
+    published = any(port.published and port.mode == port.MODE_INGRESS for port in service.spec.ports)
+    cut = [(task, far) for task in health.tasks if (far := paths.cutting_off(task, published or has_routes(service)))]
+    if not cut:
+        return
+    task, far = min(cut, key=lambda each: (-len(each[1]), each[0].slot))
+    here, peers = context.name_of(task.node_id), sorted(map(context.name_of, far))
+    yield Problem(
+        names.TASKS_UNREACHABLE,
+        service,
+        f"packets between {task.meta.name} on {here} and {names_text(peers, 'hosts')} do not arrive",
+        f"for an admin of the cluster, `fairway net trace {here} {peers[0]}` says which hop fails",
+        excused=all(context.any_planned([each.node_id, peer_id]) for each, ends in cut for peer_id in ends),
+        causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(far.values()))],
+        node=here,
+    )
 
 
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:

@@ -80,7 +80,7 @@ class HealthTracker:
         context = HealthContext(
             self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
         )
-        due |= context.failing_paths.keys()
+        due |= context.failing_paths.keys() | context.blocked_paths.service_ids()
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay

@@ -21,7 +21,7 @@ def store_of(*stored: Any) -> Store:
     for number, each in enumerate(map(deepcopy, stored)):
         each.meta.id = each.meta.id or f"id-{number}"
         builder.create(each)
-    assert store.apply(builder.build("test", 1), 1)[1]
+    assert store.apply(builder.build("test", "", 1), 1)[1]
     return store
 
 

@@ -14,6 +14,7 @@ from collections import Counter, defaultdict
 from functools import partial
 
 from raft.simulation.many import in_processes, seed_range
+from tests.simulated.disorder.bad_day import KINDS
 from tests.simulated.disorder.faults import WEIGHTS
 from tests.simulated.disorder.run import SECONDS, Result, run
 from tests.simulated.judge.record import Rule
@@ -27,7 +28,7 @@ def main(arguments: list[str]) -> int:
     began = told = time.monotonic()
     counts: dict[str, Counter[str]] = defaultdict(Counter)
     counts["checks"].update(dict.fromkeys(map(str, Rule), 0))
-    counts["faults"].update(dict.fromkeys(WEIGHTS, 0))
+    counts["faults"].update(dict.fromkeys((*WEIGHTS, *KINDS), 0))
     failed, simulated_s = [], 0.0
     jobs = max(min(options.jobs, len(options.seeds)), 1)
     for seed, result in in_processes(partial(_bounded, options.seconds, options.show), iter(options.seeds), jobs):

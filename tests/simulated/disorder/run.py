@@ -25,7 +25,9 @@ from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
 from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove_all
 from tests.disorder.model import AppModel, Model, held
+from tests.simulated.disorder.bad_day import BadDay, random_kinds
 from tests.simulated.disorder.faults import Faults
+from tests.simulated.receivers import Receivers, installed
 from tests.simulated.world.cluster import Cluster, simulated_cluster
 
 SECONDS = 12.0
@@ -34,6 +36,7 @@ APP_COUNTS = (1, 1, 2)
 PAUSE_S = (0.0, 3.0)  # of one client between two changes
 BACK_S_MAX = 1.5
 REMOVE_ALL_SHARE = 0.25  # of the seeds
+SEEDS_PER_BAD_DAY = 5  # odd, since even and odd seeds differ
 TRACEBACK_FRAMES_MAX = 8
 PORT = 18000
 PREFIX = "d-"
@@ -72,6 +75,11 @@ class Operator:
             await trio.sleep(POLL_SECONDS)
 
 
+def has_bad_day(seed: int) -> bool:
+    """Whether faults that last for minutes follow the short ones. They cost more than all the rest of a run."""
+    return seed % SEEDS_PER_BAD_DAY == 0
+
+
 def _subject(request: Any) -> str:
     if isinstance(request, control.DeployAppRequest):
         return " ".join(sorted(each.container.environment["DISORDER"] for each in request.app.services.values()))
@@ -79,8 +87,8 @@ def _subject(request: Any) -> str:
 
 
 class Disorder:
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, receivers: Receivers) -> None:
+        self._cluster, self._truth = cluster, cluster.judge.judge_truth(receivers)
         self._simulation = simulation = cluster.simulation
         self._choose = choose = simulation.random("disorder")
         names = [f"{PREFIX}{number}" for number in range(1, choose.choice(APP_COUNTS) + 1)]
@@ -104,6 +112,9 @@ class Disorder:
         cluster.wait_steady()
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
+        if has_bad_day(simulation.seed):
+            self.faults.counts.update(BadDay(cluster, self._truth).run(random_kinds(self._choose)))
+            self._converge()
         if self._choose.random() < REMOVE_ALL_SHARE:
             simulation.call(remove_all, self._operator, model)
             self._converge()
@@ -204,10 +215,11 @@ def run(seed: int, seconds: float = SECONDS, *, show: bool = False) -> Result:
     try:
         with contextlib.ExitStack() as stack:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-", dir=memory))
+            receivers = stack.enter_context(installed())
             cluster = stack.enter_context(simulated_cluster(seed, Path(folder), hosts, workers, labels))
             try:
                 cluster.load_image()
-                disorder = Disorder(cluster)
+                disorder = Disorder(cluster, receivers)
                 disorder.run(seconds)
             finally:
                 result.simulated_s, result.digest = cluster.simulation.now_s, cluster.simulation.digest()

@@ -12,6 +12,8 @@ from tests.simulated.judge.holders import Holders
 from tests.simulated.judge.kept import Kept
 from tests.simulated.judge.migrations import Migrations
 from tests.simulated.judge.record import Record, Rule
+from tests.simulated.judge.truth import Truth
+from tests.simulated.receivers import Receivers
 
 if TYPE_CHECKING:
     from tests.simulated.world.cluster import Cluster
@@ -27,6 +29,10 @@ class Judge:
         self.commands = Commands(record)
         for rules in (Endpoints, Holders, Budgets, Migrations, Kept):
             rules(record)
+
+    def judge_truth(self, receivers: Receivers) -> Truth:
+        """Creates a webhook, and from now on compares its messages with what happens."""
+        return Truth(self._record, receivers)
 
     def waive(self, rule: Rule) -> None:
         """For a test that gives up a promise on purpose, as `fairway volume move --force` does."""

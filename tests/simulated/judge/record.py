@@ -35,6 +35,9 @@ class Rule(enum.StrEnum):
     MIGRATION = "migration first"
     KEPT = "kept tasks stay"
     WORDS = "truthful commands"
+    HARM_REPORTED = "lasting harm is reported"
+    NOT_CALLED_WELL = "nothing harmed is called well"
+    RIGHT_SUBJECT = "messages name what is in trouble"
     CONVERGENCE = "convergence"
 
 
@@ -124,6 +127,7 @@ class Record:
             and host.containerd.up
             and host.disks.sound
             and not host.kernel.apply_error
+            and not host.wires.drops_datagrams
             for host in self.cluster.hosts
         )
 

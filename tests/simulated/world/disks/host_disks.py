@@ -110,6 +110,12 @@ class HostDisks:
     def takes_writes(self, volume_id: str) -> bool:
         return not any((pool / volume_id).exists() for pool in (*self._hanging, *self._failed))
 
+    def is_full(self, volume_id: str, size_bytes: int) -> bool:
+        """`size_bytes`: of a volume with a file system of its own, which a full pool does not fill."""
+        if size_bytes:
+            return self.filled_bytes.get(volume_id, 0) >= size_bytes
+        return any((pool / volume_id).exists() for pool in self._full)
+
     @property
     def sound(self) -> bool:
         return not (self._hanging or self._full or self._failed)

@@ -52,6 +52,16 @@ def request(source: Host, service_id: str, port: int = PORT) -> Container:
     return connection.container
 
 
+def failure_from(source: Host, service_id: str, port: int = PORT) -> str:
+    """Why some requests from the host would fail now; empty if none would. It changes nothing."""
+    try:
+        for backend in _backends(source, service_id):
+            _reach(source, backend, port)
+    except ConnectionError as error:
+        return str(error)
+    return ""
+
+
 class Load:
     """Clients that send requests to APP/SERVICE without a pause, through each host of `via` (default: all).
 
@@ -173,6 +183,8 @@ def _host_of(source: Host, backend: Endpoint) -> Host:
 def _sends(source: Host, target: Host) -> bool:
     ours, theirs = source.kernel.applied, target.kernel.applied
     if ours is None or theirs is None or not source.links.passes(source, target):
+        return False
+    if source.wires.drops_datagrams or target.wires.drops_datagrams:
         return False
     if not any(each.node_id == theirs.local.node_id and host_at(source, each.address) is target for each in ours.hosts):
         return False
