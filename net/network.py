@@ -311,7 +311,7 @@ class Network:
             except NetworkError as error:
                 log.warning("set the MTU of paths to hosts: %s; the next check tries again", error)
 
-    async def names_answer(self) -> bool:
+    async def local_dns_answers(self) -> bool:
         """Whether this host's name server answers this host's own question now."""
         desired = self._index.desired
         if desired is None or not desired.config.dns_domain:

@@ -190,7 +190,7 @@ def _members(folder: Path) -> Iterator[tuple[Path, list[int]]]:
         yield Path(group), [int(line) for line in text.split()]
 
 
-def first_process(folders: Iterable[Path]) -> int:
+def init_pid(folders: Iterable[Path]) -> int:
     """Id of the oldest process of the container with these groups; 0: none runs. Processes of the host that joined
     the groups, as those of a chaos experiment do, are not the container's."""
     found: list[tuple[int, bool, int]] = []

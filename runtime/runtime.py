@@ -186,7 +186,7 @@ class Runtime:
             )
             found = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
             request = dataclasses.replace(request, devices=found)
-        held = joining.held(request, self._settings.run_folder / "staged", self.first_process)
+        held = joining.held(request, self._settings.run_folder / "staged", self.init_pid)
         slot = self._starting.taken(request.tenant)
         async with held as joined, self._staging.staged(request) as (staged, stage), slot:
             oci = joined.applied(oci_spec.build(staged, image, user, self._host))
@@ -223,7 +223,7 @@ class Runtime:
         """To the container's first process. Raises NotFound where nothing runs."""
         await self._containers.kill(container_id, signals.number_of(name_or_number))
 
-    async def first_process(self, container_id: str) -> int:
+    async def init_pid(self, container_id: str) -> int:
         """Id on the host of a running container's first process. Raises NotFound where it does not run."""
         process = await self._containers.get_process(container_id)
         if process is None or process.status not in (api.Process.Status.RUNNING, api.Process.Status.PAUSED):
@@ -311,7 +311,7 @@ class Runtime:
         resolved = None
         if user:
             image, groups = labels.get(IMAGE_LABEL, ""), labels.get(GROUPS_LABEL, "").split()
-            resolved = await self._accounts.resolve_within(await self.first_process(container_id), image, user, groups)
+            resolved = await self._accounts.resolve_within(await self.init_pid(container_id), image, user, groups)
         process = process_spec.for_exec(
             spec["process"], command, environment or {}, resolved, working_dir, tty, keeps_home=HOME_LABEL in labels
         )

@@ -37,7 +37,7 @@ SHIPPED_HOOKS = {
 }
 
 
-def variables_of(text: str) -> dict[str, str]:
+def parse_env_file(text: str) -> dict[str, str]:
     """Of a file as a shell or Docker reads it. Raises ValueError, which never shows a value."""
     found = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
@@ -82,7 +82,7 @@ def _check_shipped(address: ClusterAddress, hook: ShippedHook, at: At) -> None:
         at["hook"].refuse(f"{address.hook} sets DNS records, and cannot assign an IP address")
         return
     try:
-        given = variables_of(address.sealed_env.decode(errors="replace"))
+        given = parse_env_file(address.sealed_env.decode(errors="replace"))
     except ValueError:
         return  # the field says so
     known = [hook.prefix + each for each in (*hook.needs, *hook.takes)]
@@ -114,7 +114,7 @@ ADDRESS = Form(
     Field(
         "env",
         "sealed_env",
-        SealedLines(rule=read_by(variables_of), characters_max=16_384),
+        SealedLines(rule=read_by(parse_env_file), characters_max=16_384),
         "variable of the hook, stored encrypted; - reads them from standard input",
         "NAME=VALUE",
     ),

@@ -212,7 +212,7 @@ class Leadership:
                     process_clock.now,
                     nursery,
                     sessions.last_heard_s,
-                    sessions.too_old,
+                    sessions.why_too_old,
                     first,
                     self._sockets,
                     sessions.heartbeats_s,

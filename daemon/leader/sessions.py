@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
-from daemon.leader.feature_level.plan import too_old
+from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.reports.plan import plan_reports
@@ -84,7 +84,7 @@ class Sessions:
         self.symptoms: dict[str, list[Symptom]] = {}  # by node id, as reported in this term
         self.faults: dict[str, list[ReportedFault]] = {}  # by node id, of the hosts that have any
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
-        self.too_old: dict[str, str] = {}  # node id -> why its build is refused
+        self.why_too_old: dict[str, str] = {}  # node id -> why its build is refused
         self._over = False
         self._reports_in, self._reports_out = trio.open_memory_channel[QueuedReport](REPORTS_WAITING_MAX)
 
@@ -175,7 +175,7 @@ class Sessions:
         self.symptoms.pop(node_id, None)
         self.faults.pop(node_id, None)
         self.written.pop(node_id, None)
-        self.too_old.pop(node_id, None)
+        self.why_too_old.pop(node_id, None)
 
     def silent_ms(self, node_id: str) -> int:
         """Returns the milliseconds since a host was last heard, or -1 if it never was."""
@@ -243,11 +243,11 @@ class Sessions:
         """Raises Refused if the host's build is below the cluster's feature level: it would misread its assignments."""
         node = self._store.get(objects.Node, node_id)
         name = node.meta.name if node is not None else node_id
-        problem = too_old(self._store, name, first.feature_level, first.fairway_version)
+        problem = why_too_old(self._store, name, first.feature_level, first.fairway_version)
         if problem:
-            self.too_old[node_id] = problem
+            self.why_too_old[node_id] = problem
             raise Refused(problem, Kind.NOT_POSSIBLE)
-        self.too_old.pop(node_id, None)
+        self.why_too_old.pop(node_id, None)
 
     async def _send_instructions(self, session: Session, send: Send) -> None:
         while True:

@@ -88,7 +88,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
         lambda: session.connected,
         parts.agent.removed,
     )
-    yield Feature(side_loops={"paths to the voters": client.run}, followers=[parts.paths.follow])
+    yield Feature(side_loops={"paths to the voters": client.run}, followers=[parts.paths.sync_from_view])
     if voter is not None:
 
         async def choose_relay() -> None:

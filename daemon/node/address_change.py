@@ -29,21 +29,21 @@ PARALLEL_NOTIFIES_MAX = 32
 
 async def follow_own_address(
     address: Callable[[], str],
-    wait_touched: Callable[[], Awaitable[None]],
+    wait_for_event: Callable[[], Awaitable[None]],
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
-    """Calls `moved` with each new address until cancelled. `wait_touched` returns when it may have changed."""
+    """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
     known, period_s = address(), POLL_INTERVAL_S
     while True:
-        with trio.move_on_at(beat.due(period_s)) as untouched:
-            await wait_touched()
-        now = address()
-        period_s = beat.IDLE_INTERVAL_S if untouched.cancelled_caught and now == known else POLL_INTERVAL_S
-        if now != known:
-            logger.warning("this host has the address %s now, before it had %s", now, known)
-            known = now
-            await moved(now)
-        if not untouched.cancelled_caught:
+        with trio.move_on_at(beat.due(period_s)) as timeout:
+            await wait_for_event()
+        current = address()
+        period_s = beat.IDLE_INTERVAL_S if timeout.cancelled_caught and current == known else POLL_INTERVAL_S
+        if current != known:
+            logger.warning("this host has the address %s now, before it had %s", current, known)
+            known = current
+            await moved(current)
+        if not timeout.cancelled_caught:
             await trio.sleep(POLL_INTERVAL_S_MIN)
 
 

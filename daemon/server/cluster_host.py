@@ -15,7 +15,7 @@ from daemon.agent.volumes.disks import unmount_all
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
 from daemon.network.sites.agent import TunnelAgent
-from daemon.network.sites.directory import PeerAddresses
+from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.network.sites.roster import load_roster
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import raft_settings

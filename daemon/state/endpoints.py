@@ -17,7 +17,7 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.services import gets_traffic, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import kept, wanted
-from daemon.state.templates import filled_task
+from daemon.state.templates import render_task_templates
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
@@ -86,7 +86,7 @@ def _hostname(task: objects.Task, node: objects.Node) -> str:
     if not spec_of(task).container.hostname:
         return ""
     try:
-        return spec_of(filled_task(task, node.meta.name, node.description.architecture)).container.hostname
+        return spec_of(render_task_templates(task, node.meta.name, node.description.architecture)).container.hostname
     except TemplateError:
         return ""
 

@@ -19,7 +19,7 @@ def labels_for_templates(spec: objects.ServiceSpec, service: objects.Service) ->
     return service.meta.labels if any(LABELS in text for text in texts_with_braces(spec.container)) else {}
 
 
-def filled_task(task: objects.Task, node_name: str, architecture: str) -> objects.Task:
+def render_task_templates(task: objects.Task, node_name: str, architecture: str) -> objects.Task:
     """Returns the task with its templates filled in, or itself if it has none. `architecture` is the host's, as
     "amd64" or "x86_64". Raises TemplateError."""
     if not texts_with_braces(spec_of(task).container):

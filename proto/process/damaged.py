@@ -25,5 +25,5 @@ def set_aside(path: Path) -> Path | None:
     return kept
 
 
-def kept_in(folder: Path) -> list[Path]:
+def quarantined_in(folder: Path) -> list[Path]:
     return sorted(folder.glob(f"*{_MARK}*"))

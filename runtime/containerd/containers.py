@@ -14,7 +14,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from proto import containerd_pb2 as api
 from proto.process.backoff import Backoff
-from runtime.cgroups import Groups, first_process
+from runtime.cgroups import Groups, init_pid
 from runtime.containerd.connection import Connection
 from runtime.containerd.runtimes import OciRuntime
 from runtime.errors import AlreadyExists, NotFound, NotPossible, RuntimeFailure, Unavailable
@@ -230,7 +230,7 @@ class Containers:
         """containerd does not know the state of what a shim runs that does not answer; its control group tells."""
         status = api.Process.Status
         if process.status == status.UNKNOWN:
-            process.pid = first_process(self._groups.of(process.id or process.container_id))
+            process.pid = init_pid(self._groups.of(process.id or process.container_id))
             process.status = status.RUNNING if process.pid else status.STOPPED
             process.exit_status = 0 if process.pid else EXIT_CODE_UNKNOWN
         return process

@@ -71,11 +71,11 @@ class Copying:
             raise NotPossible(f"the task's host makes {COPIES_MAX} copies already; try again when one of them is done")
         self._going_on += 1
         try:
-            process_id = await self._runtime.first_process(task_id)
+            process_id = await self._runtime.init_pid(task_id)
             try:
                 with files_of(process_id) as files:
                     # The number may have gone to another process before its root was opened, and not since.
-                    if await self._runtime.first_process(task_id) != process_id:
+                    if await self._runtime.init_pid(task_id) != process_id:
                         raise NotFound("the task is no longer running")
                     return await self._or_its_end(task_id, lambda: work(files))
             except OSError as error:

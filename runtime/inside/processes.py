@@ -35,7 +35,7 @@ class Sampled:
 
 async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesReply:
     """With what they used of the CPU within SAMPLE_MS. Raises NotFound where it does not run."""
-    first = await runtime.first_process(container_id)
+    first = await runtime.init_pid(container_id)
     groups = runtime.groups
 
     def begin() -> tuple[list[int], Sampled]:

@@ -35,17 +35,17 @@ _SHM_OPTIONS = ["bind", "private", "rw", "nosuid", "noexec", "nodev"]
 
 @asynccontextmanager
 async def held(
-    request: ContainerRequest, folder: Path, first_process: Callable[[str], Awaitable[int]]
+    request: ContainerRequest, folder: Path, init_pid: Callable[[str], Awaitable[int]]
 ) -> AsyncIterator[Joined]:
     """What a container joins, until it has done so. `folder` is that of user_namespaces.Staging, which clears it of
-    what a daemon has left; `first_process`, of a container by its id, raises NotFound where that does not run. Raises
+    what a daemon has left; `init_pid`, of a container by its id, raises NotFound where that does not run. Raises
     NotFound, CannotStart."""
     if request.joined is None:
         yield Joined((), folder)
         return
     joined = Joined(request.joined.kinds, folder / f"{request.id}-joined" / "m0")
     try:
-        await joined.hold(request.joined.container_id, first_process)
+        await joined.hold(request.joined.container_id, init_pid)
         yield joined
     finally:
         with trio.CancelScope(shield=True):
@@ -54,13 +54,13 @@ async def held(
 
 @asynccontextmanager
 async def network_maker(
-    container_id: str, first_process: Callable[[str], Awaitable[int]]
+    container_id: str, init_pid: Callable[[str], Awaitable[int]]
 ) -> AsyncIterator[Callable[[Path], None]]:
     """What makes a network namespace for a container that joins the user namespace of another one: it belongs to that,
     or the container would have no say in it. Raises NotFound, CannotStart."""
     joined = Joined((USERS,), None)
     try:
-        await joined.hold(container_id, first_process)
+        await joined.hold(container_id, init_pid)
         yield lambda path: make_network_within(joined.path(USERS), path)
     finally:
         joined.release()
@@ -76,12 +76,12 @@ class Joined:
         self._descriptors: dict[str, int] = {}
         self._shm = False
 
-    async def hold(self, container_id: str, first_process: Callable[[str], Awaitable[int]]) -> None:
+    async def hold(self, container_id: str, init_pid: Callable[[str], Awaitable[int]]) -> None:
         """Raises NotFound where the container does not run, CannotStart."""
-        process_id = await first_process(container_id)
+        process_id = await init_pid(container_id)
         try:
             await trio.to_thread.run_sync(self._open, process_id)
-            if await first_process(container_id) != process_id:  # the number was its own all the time, if it is now
+            if await init_pid(container_id) != process_id:  # the number was its own all the time, if it is now
                 raise CannotStart("the container whose namespaces it is to share has ended")
             if IPC in self._kinds:
                 await trio.to_thread.run_sync(self._take_shm)

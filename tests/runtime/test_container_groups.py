@@ -95,7 +95,7 @@ def test_the_first_process_is_found_in_a_group_of_its_own(settings: RuntimeSetti
     async def body(runtime: Runtime) -> None:
         async with nested(runtime, image) as (container_id, process_id):
             groups = [group for group in runtime.groups.of(container_id) if (group / "init").is_dir()]
-            assert cgroups.first_process(groups) == process_id
+            assert cgroups.init_pid(groups) == process_id
             assert (await runtime.run_check(container_id, ["true"], 60_000))[0] == 0
 
     drive(settings, body)
@@ -105,7 +105,7 @@ def test_the_first_process_is_found_among_those_of_the_host(settings: RuntimeSet
     async def body(runtime: Runtime) -> None:
         request = request_for(image, "sleep", "1000", spec=ContainerSpec(host_processes=True))
         async with running(runtime, request) as process_id:
-            assert cgroups.first_process(runtime.groups.of(request.id)) == process_id
+            assert cgroups.init_pid(runtime.groups.of(request.id)) == process_id
 
     drive(settings, body)
 
@@ -118,7 +118,7 @@ def test_a_cpu_fault_joins_the_group_of_the_first_process(settings: RuntimeSetti
 
             async def begun(_: object) -> None:
                 members.extend((group / "cgroup.procs").read_text().split())
-                assert cgroups.first_process(runtime.groups.of(container_id)) == process_id
+                assert cgroups.init_pid(runtime.groups.of(container_id)) == process_id
                 scope.cancel()
 
             fault = TaskFault(kind=TaskFault.KIND_CPU, workers=1, duration_ms=60_000)

@@ -101,8 +101,8 @@ def test_processes_signals_and_memory_are_shared_and_nothing_else(
                 assert sorted(own) == BESIDE_ALL
                 (usage,) = await usage_of(runtime, {side.id})
                 assert usage.processes == 3
-                assert cgroup.first_process(runtime.groups.of(side.id)) == second
-            assert await runtime.first_process(owner.id) == first
+                assert cgroup.init_pid(runtime.groups.of(side.id)) == second
+            assert await runtime.init_pid(owner.id) == first
             assert Path(f"/proc/{first}").exists()
         assert mounts(settings.run_folder) == []
         assert not list((settings.run_folder / "staged").iterdir())
@@ -130,7 +130,7 @@ def test_its_end_takes_all_of_its_processes_and_no_other(
                     assert ended.exit_code == (143 if how == "signal" else 137)
                 await until(lambda: not any(Path(f"/proc/{each}").exists() for each in mine))
                 assert first in others
-                assert await runtime.first_process(owner.id) == first
+                assert await runtime.init_pid(owner.id) == first
 
     drive(settings, body)
 
@@ -146,7 +146,7 @@ def test_the_end_of_the_owner_ends_those_who_share_its_processes_and_not_those_w
                 await runtime.signal(owner.id, "KILL")
                 assert (await runtime.wait(side.id)).exit_code == 137
                 assert (await runtime.wait(owner.id)).exit_code == 137
-                assert await runtime.first_process(memory.id) == third
+                assert await runtime.init_pid(memory.id) == third
                 assert await said(runtime, memory, "cat", "/dev/shm/first") == "of the owner"
                 with pytest.raises(errors.NotFound, match="does not run"):
                     await runtime.create(beside(image, owner))
@@ -185,7 +185,7 @@ def test_with_user_namespaces_both_have_one(
         await trio.to_thread.run_sync(make, networks[0])
         owner = request_for(image, "sh", "-c", OWNER, spec=private, network_namespace=networks[0])
         async with owning(runtime, owner) as first:
-            async with joining.network_maker(owner.id, runtime.first_process) as beside_it:
+            async with joining.network_maker(owner.id, runtime.init_pid) as beside_it:
                 await trio.to_thread.run_sync(beside_it, networks[1])
             kinds = (*BOTH, joining.USERS)
             for network in (networks[1], None):

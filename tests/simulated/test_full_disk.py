@@ -72,7 +72,7 @@ def stop_of(cluster: Cluster, app: str) -> DiskStop:
 
 def fill_from_outside(host: Host, leave_bytes: int = 0) -> None:
     meter, folder = host.disk_meter, host.folder / "elsewhere"
-    assert meter.add(folder, meter.level(folder).free.bytes - leave_bytes)
+    assert meter.add(folder, meter.usage(folder).free.bytes - leave_bytes)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from daemon.access.rights import actor_of, revoked
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
-from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.field_sealing import unseal_field
 from daemon.node.identity.sealing import SealBroken, seal, unseal
 from daemon.state.draft import Draft
 from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
@@ -68,7 +68,7 @@ class OidcExchange:
         provider = (await voter.current_store()).table(OidcProvider).unique("name", request.oidc.provider)
         if provider is None:
             raise _stale_link()
-        attempt = _Attempt(self._issuer(provider), opened_field(voter.identity, provider, "sealed_session_key"))
+        attempt = _Attempt(self._issuer(provider), unseal_field(voter.identity, provider, "sealed_session_key"))
         try:
             envelopes = Envelopes(attempt.session_key, request.oidc.public_key, request.certificate_request_pem)
             step = envelopes.open(OidcStep, request.oidc.envelope)
@@ -94,7 +94,7 @@ class OidcExchange:
         current = self._voter.store.table(OidcProvider)
         self._issuers = {key: each for key, each in self._issuers.items() if current.get(key) == each.provider}
         if provider.meta.id not in self._issuers:
-            secret = opened_field(self._voter.identity, provider, "sealed_client_secret").decode()
+            secret = unseal_field(self._voter.identity, provider, "sealed_client_secret").decode()
             self._issuers[provider.meta.id] = Issuer(provider, secret, self._web)
         return self._issuers[provider.meta.id]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.access.accounts import cluster_ticket
 from daemon.access.oidc.claims import PLATFORMS
-from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.field_sealing import unseal_field
 from daemon.node.identity.identity import Identity
 from proto.accounts_api_pb2 import Ticket
 from proto.formats.envelopes import public_key_of
@@ -17,7 +17,7 @@ def link_of(store: Store, identity: Identity, provider: OidcProvider) -> Ticket:
         provider=provider.meta.name,
         kind=provider.kind,
         audience=provider.audience if provider.kind in PLATFORMS else "",
-        public_key=public_key_of(opened_field(identity, provider, "sealed_session_key")),
+        public_key=public_key_of(unseal_field(identity, provider, "sealed_session_key")),
     )
     link = cluster_ticket(store)
     link.oidc.CopyFrom(own)

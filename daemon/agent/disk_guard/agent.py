@@ -16,7 +16,7 @@ import trio
 from daemon.agent.disk_guard import pressure, quota
 from daemon.agent.disk_guard.file_system import FileSystem
 from daemon.agent.disk_guard.meter import DiskMeter
-from daemon.agent.disk_guard.model import Amount, Level, Location, LocationInfo, Snapshot, Verdict
+from daemon.agent.disk_guard.model import Amount, DiskUsage, Location, LocationInfo, Snapshot, Verdict
 from daemon.agent.disk_guard.write_locations import WriteLocations, containers_of
 from daemon.agent.reports import Reports
 from daemon.agent.tasks.runner import TaskRunner
@@ -87,20 +87,20 @@ class DiskGuard:
     def _view_versions(self) -> list[int]:
         return [self._view.version(kind) for kind in _VIEWED]
 
-    async def _round(self) -> dict[FileSystem, Level]:
+    async def _round(self) -> dict[FileSystem, DiskUsage]:
         """Returns the file systems that answered."""
         self._changed, runners = trio.Event(), self._runners()
         if runners is not None and (self._versions != self._view_versions() or not self._finder.is_complete):
             self._versions = self._view_versions()
             self._places = await self._finder.find(each for each in self._view.tasks if each.meta.id in runners)
         await self._locate(self._finder.roots(self._places))
-        levels: dict[FileSystem, Level] = {}
+        usages: dict[FileSystem, DiskUsage] = {}
         async with trio.open_nursery() as nursery:
             for device, system in self._systems.items():
-                nursery.start_soon(self._inspect, system, self._places_on(device), levels)
+                nursery.start_soon(self._inspect, system, self._places_on(device), usages)
         if runners is not None:
             self._apply_quotas()
-        return {system: levels[system] for system in self._systems.values() if system in levels}
+        return {system: usages[system] for system in self._systems.values() if system in usages}
 
     async def _locate(self, roots: Mapping[Path, bool]) -> None:
         """Finds the file systems of `roots`, and rechecks periodically: a disk may have been mounted there."""
@@ -129,31 +129,33 @@ class DiskGuard:
         }
 
     async def _inspect(
-        self, system: FileSystem, places: Mapping[Location, LocationInfo], levels: dict[FileSystem, Level]
+        self, system: FileSystem, places: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
     ) -> None:
         now_s, (step, _) = trio.current_time(), self._step(system)
 
-        def measure() -> tuple[Level, Snapshot | None]:
-            level = system.level()
-            everything = system.begun is None or pressure.has_moved(system.begun, level, step)
-            if not (everything or system.is_measuring or system.lacks(places)):
-                return level, None
+        def measure() -> tuple[DiskUsage, Snapshot | None]:
+            usage = system.usage()
+            everything = system.usage_at_scan_start is None or pressure.has_moved(
+                system.usage_at_scan_start, usage, step
+            )
+            if not (everything or system.is_measuring or system.locations_changed(places)):
+                return usage, None
             snapshot = system.measure(places, everything, now_s)
-            return snapshot.level, snapshot
+            return snapshot.usage, snapshot
 
         if (answer := await self._calls.ask(system, measure)) is None:
             return
-        levels[system], snapshot = answer
+        usages[system], snapshot = answer
         if snapshot is not None:
             self._stop(pressure.culprits(system.history, places))
-        if system.ballast_is_due(levels[system]):  # only now, or the culprit would take it
-            await self._calls.ask(system, system.move_ballast)
+        if system.ballast_is_due(usages[system]):  # only now, or the culprit would take it
+            await self._calls.ask(system, system.reconcile_ballast)
 
     def _step(self, system: FileSystem) -> tuple[Amount, float]:
         """Returns the change in usage that triggers a full measurement, and the time until which that step applies."""
-        if system.begun is None:
+        if system.usage_at_scan_start is None:
             return Amount(), math.inf
-        step, now_s = pressure.step(system.begun), trio.current_time()
+        step, now_s = pressure.step(system.usage_at_scan_start), trio.current_time()
         refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
         quota_s = system.scan_start_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
         if now_s >= refresh_s:
@@ -162,31 +164,33 @@ class DiskGuard:
             return step._replace(bytes=min(step.bytes, quota.GRACE_BYTES // 2)), refresh_s
         return step, min(quota_s, refresh_s)
 
-    async def _wait(self, levels: Mapping[FileSystem, Level]) -> None:
-        if any(system.is_measuring and pressure.is_tight(level) for system, level in levels.items()):
+    async def _wait(self, usages: Mapping[FileSystem, DiskUsage]) -> None:
+        if any(system.is_measuring and pressure.is_tight(usage) for system, usage in usages.items()):
             return
         has_writers = any(owned.writers for owned in self._places.values())
         poll_s_max = QUOTA_POLL_S if self._has_limits() else beat.IDLE_INTERVAL_S
 
         async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
-            def is_due(measured: Level) -> bool:
-                level = system.without_ballast(measured)
-                return system.ballast_is_due(level) or pressure.has_moved(system.begun or level, level, step)
+            def is_due(measured: DiskUsage) -> bool:
+                usage = system.without_ballast(measured)
+                return system.ballast_is_due(usage) or pressure.has_moved(
+                    system.usage_at_scan_start or usage, usage, step
+                )
 
             await self._meter.wait_until(system.folder, is_due, poll_s)
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             scope = nursery.cancel_scope
-            if len(levels) < len(self._systems) or self._unlocated or not self._versions:
+            if len(usages) < len(self._systems) or self._unlocated or not self._versions:
                 scope.deadline = trio.current_time() + (beat.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
-            for system, level in levels.items():
+            for system, usage in usages.items():
                 step, until_s = self._step(system)
                 scope.deadline = min(
                     scope.deadline, trio.current_time() + SLICE_PAUSE_S if system.is_measuring else until_s
                 )
                 nursery.start_soon(
-                    watch, system, step, min(pressure.poll_s(level), poll_s_max) if has_writers else poll_s_max
+                    watch, system, step, min(pressure.poll_s(usage), poll_s_max) if has_writers else poll_s_max
                 )
             await trio.sleep(CHANGE_PAUSE_S + CHANGE_PAUSE_PER_TASK_S * self._view.count("task"))
             await self._changed.wait()

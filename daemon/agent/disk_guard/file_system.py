@@ -9,7 +9,7 @@ from pathlib import Path
 
 from daemon.agent.disk_guard import pressure
 from daemon.agent.disk_guard.meter import BALLAST_FILES, Ballast, DiskMeter, Scan
-from daemon.agent.disk_guard.model import BYTES, Amount, Level, Location, LocationInfo, Snapshot
+from daemon.agent.disk_guard.model import BYTES, Amount, DiskUsage, Location, LocationInfo, Snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -23,7 +23,7 @@ class FileSystem:
     def __init__(self, meter: DiskMeter, folder: Path, keeps_ballast: bool) -> None:
         self.folder = folder
         self.history: list[Snapshot] = []
-        self.begun: Level | None = None  # the level when the last full measurement started
+        self.usage_at_scan_start: DiskUsage | None = None  # of the last full measurement
         self.scan_start_s = float("-inf")
         self.cost_s = 0.0  # of measuring since then
         self._meter = meter
@@ -37,65 +37,65 @@ class FileSystem:
     def is_measuring(self) -> bool:
         return bool(self._waiting or self._scans)
 
-    def level(self) -> Level:
-        """Raises OSError."""
-        return self.without_ballast(self._meter.level(self.folder))
+    def usage(self) -> DiskUsage:
+        """Returns the size, used and free space, without the ballast. Raises OSError."""
+        return self.without_ballast(self._meter.usage(self.folder))
 
-    def without_ballast(self, level: Level) -> Level:
+    def without_ballast(self, usage: DiskUsage) -> DiskUsage:
         """Subtracts the ballast from the usage, so that allocating or releasing it does not look like growth."""
         held = self._ballast.amount if self._ballast is not None else Amount()
-        return level._replace(used=Amount(level.used.bytes - held.bytes, level.used.inodes - held.inodes))
+        return usage._replace(used=Amount(usage.used.bytes - held.bytes, usage.used.inodes - held.inodes))
 
-    def lacks(self, places: Mapping[Location, LocationInfo]) -> bool:
-        """Returns whether the measured locations differ from `places`."""
-        return places.keys() != self._sizes.keys()
+    def locations_changed(self, locations: Mapping[Location, LocationInfo]) -> bool:
+        """Returns whether the measured locations differ from `locations`."""
+        return locations.keys() != self._sizes.keys()
 
-    def measure(self, places: Mapping[Location, LocationInfo], everything: bool, now_s: float) -> Snapshot:
+    def measure(self, locations: Mapping[Location, LocationInfo], everything: bool, now_s: float) -> Snapshot:
         """Measures for one time slice: the new locations, or `everything`, plus unfinished scans. Locations take
         turns, so that one with millions of files does not starve the others. Raises OSError."""
         if everything:
-            self.begun, self.scan_start_s, self.cost_s = self.level(), now_s, 0.0
-        for place in self._scans.keys() - places.keys():
-            self._scans.pop(place).close()
-        self._sizes = {place: size for place, size in self._sizes.items() if place in places}
-        due = (place for place in places if everything or place not in self._sizes)
+            self.usage_at_scan_start, self.scan_start_s, self.cost_s = self.usage(), now_s, 0.0
+        for location in self._scans.keys() - locations.keys():
+            self._scans.pop(location).close()
+        self._sizes = {location: size for location, size in self._sizes.items() if location in locations}
+        due = (location for location in locations if everything or location not in self._sizes)
         wanted = dict.fromkeys([*self._waiting, *due])
-        self._waiting = {place: None for place in wanted if place in places and place not in self._scans}
-        began_s = self._meter.working_s()
-        while self.is_measuring and self._meter.working_s() < began_s + SLICE_S:
-            self._advance(places)
-        self.cost_s += self._meter.working_s() - began_s
-        sharing = {task_id for owned in places.values() if len(owned.writers) > 1 for task_id in owned.writers}
+        self._waiting = {location: None for location in wanted if location in locations and location not in self._scans}
+        began_s = self._meter.scan_clock_s()
+        while self.is_measuring and self._meter.scan_clock_s() < began_s + SLICE_S:
+            self._advance(locations)
+        self.cost_s += self._meter.scan_clock_s() - began_s
+        sharing = {task_id for info in locations.values() if len(info.writers) > 1 for task_id in info.writers}
         written = {task_id: self._meter.written_bytes(task_id) for task_id in sharing}
-        snapshot = Snapshot(now_s, self.level(), dict(self._sizes), written)
-        self.history = pressure.with_snapshot(self.history, snapshot, places)
+        snapshot = Snapshot(now_s, self.usage(), dict(self._sizes), written)
+        self.history = pressure.with_snapshot(self.history, snapshot, locations)
         return snapshot
 
-    def _advance(self, places: Mapping[Location, LocationInfo]) -> None:
+    def _advance(self, locations: Mapping[Location, LocationInfo]) -> None:
         if self._waiting and len(self._scans) < SCANS_AT_ONCE_MAX:
-            place = next(iter(self._waiting))
-            del self._waiting[place]
-            path = places[place].path
-            scan = self._meter.scan_folder(path) if path else self._meter.scan_deleted(place.id, self.folder)
+            location = next(iter(self._waiting))
+            del self._waiting[location]
+            path = locations[location].path
+            scan = self._meter.scan_folder(path) if path else self._meter.scan_deleted(location.id, self.folder)
         else:
-            scan = self._scans.pop(place := next(iter(self._scans)))
+            scan = self._scans.pop(location := next(iter(self._scans)))
         try:
             next(scan)
-            self._scans[place] = scan
+            self._scans[location] = scan
         except StopIteration as end:
-            self._sizes[place] = end.value
+            self._sizes[location] = end.value
 
-    def ballast_is_due(self, level: Level) -> bool:
+    def ballast_is_due(self, usage: DiskUsage) -> bool:
         """Returns whether the ballast should be released or allocated now. Does not block."""
-        size_bytes, counts_inodes = _ballast_bytes(level), level.size.inodes > 0
+        size_bytes, counts_inodes = _ballast_bytes(usage), usage.size.inodes > 0
         if self._ballast is not None:
-            return level.free.bytes < size_bytes // 4 or (counts_inodes and level.free.inodes < BALLAST_FILES)
-        has_inodes = not counts_inodes or level.free.inodes > 16 * BALLAST_FILES
-        return self._keeps_ballast and size_bytes > 0 and level.free.bytes > 5 * size_bytes and has_inodes
+            return usage.free.bytes < size_bytes // 4 or (counts_inodes and usage.free.inodes < BALLAST_FILES)
+        has_inodes = not counts_inodes or usage.free.inodes > 16 * BALLAST_FILES
+        return self._keeps_ballast and size_bytes > 0 and usage.free.bytes > 5 * size_bytes and has_inodes
 
-    def move_ballast(self) -> None:
+    def reconcile_ballast(self) -> None:
         """Releases the ballast on a full disk, and allocates it again when there is room. Raises OSError."""
-        if not self.ballast_is_due(level := self.level()):
+        if not self.ballast_is_due(usage := self.usage()):
             return
         if self._ballast is not None:
             logger.warning("the disk of %s is full: the space that was held in reserve is released", self.folder)
@@ -103,7 +103,7 @@ class FileSystem:
             self._ballast = None
             return
         try:
-            self._ballast = self._meter.ballast(self.folder, _ballast_bytes(level))
+            self._ballast = self._meter.ballast(self.folder, _ballast_bytes(usage))
         except OSError as error:
             self._keeps_ballast = error.errno == errno.ENOSPC  # else it would fail again
             logger.warning("no space can be held in reserve in %s: %s", self.folder, error.strerror)
@@ -114,6 +114,6 @@ class FileSystem:
             self._ballast = None
 
 
-def _ballast_bytes(level: Level) -> int:
+def _ballast_bytes(usage: DiskUsage) -> int:
     """Returns a size above `pressure.min_growth`, so that a task that also consumes the ballast is detected."""
-    return pressure.min_growth(level, BYTES) * 5 // 4
+    return pressure.min_growth(usage, BYTES) * 5 // 4

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.agent.disk_guard.model import Amount, Level
+from daemon.agent.disk_guard.model import Amount, DiskUsage
 from proto.process import clock
 from proto.process.folders import nearest_existing
 from runtime.cgroups import Groups, kernel_text, process_ids
@@ -57,18 +57,18 @@ class DiskMeter:
         existing = nearest_existing(folder)
         return existing.stat().st_dev, existing
 
-    def level(self, folder: Path) -> Level:
+    def usage(self, folder: Path) -> DiskUsage:
         """Raises OSError."""
-        return Level.of(os.statvfs(folder))
+        return DiskUsage.of(os.statvfs(folder))
 
-    async def wait_until(self, folder: Path, test: Callable[[Level], bool], poll_s: float) -> None:
-        """Returns when the level of the folder passes the test, or cannot be read. It polls in a thread of its own,
+    async def wait_until(self, folder: Path, test: Callable[[DiskUsage], bool], poll_s: float) -> None:
+        """Returns when the usage of the folder passes the test, or cannot be read. It polls in a thread of its own,
         which does not wake the event loop."""
         cancelled = threading.Event()
 
         def poll() -> None:
             with contextlib.suppress(OSError):
-                while not cancelled.wait(poll_s) and not test(self.level(folder)):
+                while not cancelled.wait(poll_s) and not test(self.usage(folder)):
                     pass
 
         try:
@@ -80,7 +80,7 @@ class DiskMeter:
         """Raises OSError."""
         return Ballast(folder, size_bytes)
 
-    def working_s(self) -> float:
+    def scan_clock_s(self) -> float:
         """Reads the clock that times measurements."""
         return clock.monotonic_s()
 

@@ -22,7 +22,7 @@ BYTES, INODES = RESOURCES = (0, 1)
 NOTHING = Amount()
 
 
-class Level(NamedTuple):
+class DiskUsage(NamedTuple):
     """Describes how full a file system is. `free` is what unprivileged processes can use. A size of 0 is ignored."""
 
     size: Amount
@@ -30,7 +30,7 @@ class Level(NamedTuple):
     free: Amount
 
     @classmethod
-    def of(cls, status: os.statvfs_result) -> Level:
+    def of(cls, status: os.statvfs_result) -> DiskUsage:
         size = Amount(status.f_blocks * status.f_frsize, status.f_files)
         used = Amount(size.bytes - status.f_bfree * status.f_frsize, status.f_files - status.f_ffree)
         return cls(size, used, Amount(status.f_bavail * status.f_frsize, status.f_favail))
@@ -61,7 +61,7 @@ class Snapshot:
     ids to the bytes that their processes have written anywhere."""
 
     at_s: float
-    level: Level
+    usage: DiskUsage
     sizes: Mapping[Location, Amount]
     written: Mapping[str, int] = field(default_factory=dict)
 

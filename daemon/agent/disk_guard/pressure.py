@@ -16,7 +16,7 @@ from daemon.agent.disk_guard.model import (
     NOTHING,
     RESOURCES,
     Amount,
-    Level,
+    DiskUsage,
     Location,
     LocationInfo,
     Snapshot,
@@ -36,28 +36,28 @@ SNAPSHOTS_MAX = 16  # for each resource; a growth window spans fewer steps
 SHARED_WRITE_BYTES_MIN = 16 << 20  # less does not tell which of the tasks that share a volume made it grow
 
 
-def min_growth(level: Level, resource: int) -> int:
+def min_growth(usage: DiskUsage, resource: int) -> int:
     """Returns the least growth for which a task is stopped."""
-    return min(level.size[resource] // 16, MIN_GROWTH_CAP[resource])
+    return min(usage.size[resource] // 16, MIN_GROWTH_CAP[resource])
 
 
-def step(level: Level) -> Amount:
+def step(usage: DiskUsage) -> Amount:
     """Returns the change in usage after which locations are measured again; 0 for a resource that is not counted."""
-    return Amount(*(max(level.free[each] // STEPS, min_growth(level, each) // 4) for each in RESOURCES))
+    return Amount(*(max(usage.free[each] // STEPS, min_growth(usage, each) // 4) for each in RESOURCES))
 
 
-def has_moved(before: Level, now: Level, by: Amount) -> bool:
+def has_moved(before: DiskUsage, now: DiskUsage, by: Amount) -> bool:
     return any(0 < by[each] <= abs(now.used[each] - before.used[each]) for each in RESOURCES)
 
 
-def poll_s(level: Level) -> float:
+def poll_s(usage: DiskUsage) -> float:
     """Returns how long the file system may go without a poll."""
-    return max(POLL_S_MIN, min((level.free[each] / RATE_MAX[each] for each in _counted(level)), default=float("inf")))
+    return max(POLL_S_MIN, min((usage.free[each] / RATE_MAX[each] for each in _counted(usage)), default=float("inf")))
 
 
-def is_tight(level: Level) -> bool:
-    """Returns whether a task could be stopped at this level, in which case measuring must not be throttled."""
-    return any(level.free[each] < _margin(level, each, RATE_MAX[each]) for each in _counted(level))
+def is_tight(usage: DiskUsage) -> bool:
+    """Returns whether a task could be stopped at this usage, in which case measuring must not be throttled."""
+    return any(usage.free[each] < _margin(usage, each, RATE_MAX[each]) for each in _counted(usage))
 
 
 def with_snapshot(
@@ -74,7 +74,7 @@ def with_snapshot(
             bases[place] = size
         elif place not in known:
             bases[place] = NOTHING if owned.began_empty else size
-    useful = {id(each) for resource in _counted(new.level) for each in _rising(history, resource)}
+    useful = {id(each) for resource in _counted(new.usage) for each in _rising(history, resource)}
     kept = [each for each in history if id(each) in useful]
     if bases:
         others = [place for place in new.sizes if place not in bases]
@@ -87,10 +87,10 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
     neither frequent measurements nor fluctuating usage evict older history."""
     found: list[Snapshot] = []
     for each in history:
-        used = each.level.used[resource]
-        while found and found[-1].level.used[resource] >= used:
+        used = each.usage.used[resource]
+        while found and found[-1].usage.used[resource] >= used:
             found.pop()
-        if not found or used - found[-1].level.used[resource] >= step(found[-1].level)[resource]:
+        if not found or used - found[-1].usage.used[resource] >= step(found[-1].usage)[resource]:
             found.append(each)
     return found[-SNAPSHOTS_MAX:]
 
@@ -98,32 +98,32 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
 def culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo]) -> list[Verdict]:
     """Returns the tasks to stop. `history` is ordered oldest first, and ends with the present."""
     found: dict[str, Verdict] = {}
-    for resource in _counted(history[-1].level):
+    for resource in _counted(history[-1].usage):
         for verdict in _culprits(history, places, resource):
             found.setdefault(verdict.task_id, verdict)
     return list(found.values())
 
 
-def _counted(level: Level) -> list[int]:
-    return [each for each in RESOURCES if level.size[each]]
+def _counted(usage: DiskUsage) -> list[int]:
+    return [each for each in RESOURCES if usage.size[each]]
 
 
-def _margin(level: Level, resource: int, rate: float) -> float:
-    size = level.size[resource]
+def _margin(usage: DiskUsage, resource: int, rate: float) -> float:
+    size = usage.size[resource]
     return min(min(size / 10, FLOOR_MAX[resource]) + min(rate, RATE_MAX[resource]) * REACTION_S, size / 5)
 
 
 def _culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo], resource: int) -> Iterator[Verdict]:
     now = history[-1]
-    free, rate = now.level.free[resource], 0.0
+    free, rate = now.usage.free[resource], 0.0
     for start in reversed(history[:-1]):
-        taken = now.level.used[resource] - start.level.used[resource]
+        taken = now.usage.used[resource] - start.usage.used[resource]
         rate = max(rate, taken / max(now.at_s - start.at_s, POLL_S_MIN))
-        if taken >= max(free, min_growth(now.level, resource)):
+        if taken >= max(free, min_growth(now.usage, resource)):
             break
     else:
         return
-    if free >= _margin(now.level, resource, rate) or free >= rate * HORIZON_S:
+    if free >= _margin(now.usage, resource, rate) or free >= rate * HORIZON_S:
         return
     growth = {
         place: size[resource] - start.sizes.get(place, size)[resource]

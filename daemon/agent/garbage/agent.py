@@ -123,7 +123,7 @@ class GarbageCollector:
                 next_full_s = trio.current_time() + NO_PROGRESS_WAIT_S
             await beat.sleep(beat.IDLE_INTERVAL_S if steady else POLL_INTERVAL_S)
 
-    def may_go(self) -> Mapping[int, str]:
+    def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""
         systems = {item.file_system for item in self._seen}
         return {each: garbage_plan.format_freeing(self._seen, each) for each in systems}

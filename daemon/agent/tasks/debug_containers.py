@@ -96,7 +96,7 @@ class DebugContainers:
         if task is None:
             raise Refused("the task is no longer on its host", Kind.NOT_FOUND)
         try:
-            process_id = await self.runtime.first_process(task.meta.id)
+            process_id = await self.runtime.init_pid(task.meta.id)
         except NotFound as error:
             raise Refused("the task is no longer running on its host", Kind.NOT_FOUND) from error
         await self._wait_known(start.debug.image_digest)

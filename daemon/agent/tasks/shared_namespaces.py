@@ -48,7 +48,7 @@ async def network_maker(task: objects.Task, runtime: Runtime) -> AsyncIterator[C
     if not task.shares_with or not task.spec.container.isolation.user_namespace:
         yield runtime.network_maker(task.spec.container)
         return
-    async with joining.network_maker(task.shares_with, runtime.first_process) as make:
+    async with joining.network_maker(task.shares_with, runtime.init_pid) as make:
         yield make
 
 
@@ -60,7 +60,7 @@ async def wait_for_owner(task: objects.Task, view: HostView, runtime: Runtime, p
     with trio.move_on_after(WAIT_S_MAX):
         while True:
             try:
-                await runtime.first_process(task.shares_with)
+                await runtime.init_pid(task.shares_with)
                 return
             except NotFound as error:
                 if all(other.meta.id != task.shares_with for other in view.tasks):

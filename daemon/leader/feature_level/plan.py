@@ -17,21 +17,21 @@ def supported_level(description: objects.NodeDescription) -> int:
     return level(description.feature_level)
 
 
-def too_old(store: Store, name: str, stated_level: int, version: str) -> str:
+def why_too_old(store: Store, name: str, stated_level: int, version: str) -> str:
     """Returns why a host's build is too old for this cluster, or an empty string if it is not."""
-    known, needed = level(stated_level), level_of(store)
-    if known >= needed:
+    supported, needed = level(stated_level), level_of(store)
+    if supported >= needed:
         return ""
     return (
-        f"{name} runs fairway {version or 'of unknown version'}, which knows feature level {known}; "
+        f"{name} runs fairway {version or 'of unknown version'}, which knows feature level {supported}; "
         f"the cluster is at {needed}: upgrade fairway on {name}"
     )
 
 
-def next_level(store: Store, voters: Iterable[str], known: int) -> int:
+def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
     """Returns the highest level that all relevant hosts support, and never less than the current one.
 
-    `voters`: node ids of the committed membership; `known`: the level of this leader's build. Every voter must be
+    `voters`: node ids of the committed membership; `leader_level`: that of this leader's build. Every voter must be
     up, since one that is down may return with any build. Other hosts count while they are up; one that returns too
     old is told so, and runs without the cluster until it is upgraded.
     """
@@ -45,13 +45,13 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
     heard = [node for node in nodes.values() if host_is_up(node)]
     if any(node.life.upgrading for node in heard):
         return present  # it may still go back to the build before
-    return max(present, min([known, *(supported_level(node.description) for node in heard)]))
+    return max(present, min([leader_level, *(supported_level(node.description) for node in heard)]))
 
 
-def plan_level(draft: Draft, voters: Iterable[str], known: int) -> int:
+def plan_level(draft: Draft, voters: Iterable[str], leader_level: int) -> int:
     """Raises the cluster to the next level if that is higher, and returns that level."""
     store, voter_ids = draft.store, set(voters)
-    wanted = next_level(store, voter_ids, known)
+    wanted = next_level(store, voter_ids, leader_level)
     if wanted > level_of(store):
         for cluster in store.table(objects.Cluster):
             raised = draft.edit(cluster)

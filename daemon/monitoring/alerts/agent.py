@@ -57,7 +57,7 @@ class AlertAgent:
             await beat.sleep(POLL_INTERVAL_S)
             self._polled = {
                 **table_facts(await trio.to_thread.run_sync(partial(system.usage, disks=False))),
-                "names_answered": await network.names_answer(),
+                "local_dns_ok": await network.local_dns_answers(),
                 "upstreams": network.upstream_servers(),
                 # A host whose tasks ask for no outside names needs no upstream server, and sends it nothing.
                 "upstreams_silent": await system.silent_upstreams(network.suspect_upstreams()),

@@ -28,14 +28,14 @@ class DoctorAgent:
         subject: HostContext,
         reports: Reports,
         metrics: Registry,
-        may_go: Callable[[], Mapping[int, str]],
+        cleanup_advice: Callable[[], Mapping[int, str]],
     ) -> None:
-        """`may_go` returns advice on freeing space on a full file system, by device."""
+        """`cleanup_advice` returns advice on freeing space on a full file system, by device."""
         self._metrics = metrics
         self._network = subject.network
         self._prober = Prober(subject.network, reports, metrics)
         self._view = subject.view
-        self._examiner = HostCheck(subject.system, subject, self._prober.failing, may_go)
+        self._examiner = HostCheck(subject.system, subject, self._prober.failing, cleanup_advice)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:

@@ -27,37 +27,37 @@ MEASURING_S_MAX = 1.0
 
 
 class HostCheck:
-    """Examines this host. Outside a cluster `subject` is None, and only the machine is checked."""
+    """Examines this host. Outside a cluster `context` is None, and only the machine is checked."""
 
     def __init__(
         self,
         system: System,
-        subject: HostContext | None,
-        failing: Callable[[], list[NodeCondition]],
-        may_go: Callable[[], Mapping[int, str]] = dict,
+        context: HostContext | None,
+        failing_paths: Callable[[], list[NodeCondition]],
+        cleanup_advice: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
-        """`failing` returns the paths that fail their probes; `may_go` returns advice on freeing space, by device."""
+        """`cleanup_advice` returns advice on freeing space, by device."""
         self._system = system
-        self._subject = subject
-        self._failing = failing
-        self._cleanup_advice = may_go
+        self._context = context
+        self._failing_paths = failing_paths
+        self._cleanup_advice = cleanup_advice
 
     async def examine(self) -> ExamineReply:
         """Examines the host. Its problems become findings and never raise."""
-        subject = self._subject
-        address = subject.address() if subject is not None else ""
-        desired = subject.network.desired if subject is not None else None
+        context = self._context
+        address = context.address() if context is not None else ""
+        desired = context.network.desired if context is not None else None
         pools = (desired.config.host_pool, desired.config.vip_pool) if desired is not None else ()
         survey = await trio.to_thread.run_sync(self._system.survey, address, pools)
         facts = await self._facts(address, survey)
-        round_trips_ms = await _voter_round_trips_ms(subject) if subject is not None else {}
+        round_trips_ms = await _voter_round_trips_ms(context) if context is not None else {}
         return ExamineReply(
-            findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(subject)],
-            checks=CHECKS if subject is not None else MACHINE_CHECKS,
+            findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(context)],
+            checks=CHECKS if context is not None else MACHINE_CHECKS,
             voter_round_trips_ms=round_trips_ms,
             clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),
-            containerd_version=subject.runtime.version if subject is not None else "",
+            containerd_version=context.runtime.version if context is not None else "",
         )
 
     async def _facts(self, address: str, survey: Survey) -> HostFacts:
@@ -70,41 +70,43 @@ class HostCheck:
             **table_facts(usage),
             "clock_unsynchronised": survey.clock_unsynchronised,
             "restic_missing": survey.restic_missing,
-            "other_filters": survey.filters,
-            "filters_in_the_way": survey.filters_in_the_way,
-            "neighbours": survey.neighbours,
+            "foreign_firewalls": survey.filters,
+            "blocking_firewalls": survey.blocking_firewalls,
+            "other_programs": survey.other_programs,
             "address": address,
             "address_conflict": survey.address_conflict,
             "address_missing": survey.address_missing,
-            "member": self._subject is not None,
+            "in_cluster": self._context is not None,
         }
-        if self._subject is None:
+        if self._context is None:
             found["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
         else:
-            found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._subject)}
-            found["disks"] = [*{disk.device: disk for disk in (*self._subject.disks(), *usage.disks)}.values()]
+            found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._context)}
+            found["disks"] = [*{disk.device: disk for disk in (*self._context.disks(), *usage.disks)}.values()]
         return HostFacts(**found)
 
-    async def _facts_of_member(self, subject: HostContext) -> dict[str, Any]:
-        network, now_s = subject.network, clock.unix_s()
+    async def _facts_of_member(self, context: HostContext) -> dict[str, Any]:
+        network, now_s = context.network, clock.unix_s()
         upstreams = network.upstream_servers()
         found: dict[str, Any] = {
-            **alert_facts(subject),
-            "volumes": subject.volumes(),
-            "containerd_error": subject.runtime.error,
+            **alert_facts(context),
+            "volumes": context.volumes(),
+            "containerd_error": context.runtime.error,
             "drift": [
                 (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
-            "path_problems": [each.message for each in self._failing()],
+            "path_problems": [each.message for each in self._failing_paths()],
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
-            "set_aside": [*map(str, await trio.to_thread.run_sync(damaged.kept_in, subject.identity.folder.parent))],
-            "may_go": self._cleanup_advice(),
-            "overload": leading.overload() if (leading := subject.leadership and subject.leadership.current) else None,
+            "quarantined_files": [
+                *map(str, await trio.to_thread.run_sync(damaged.quarantined_in, context.identity.folder.parent))
+            ],
+            "cleanup_advice": self._cleanup_advice(),
+            "overload": leading.overload() if (leading := context.leadership and context.leadership.current) else None,
         }
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_upstreams, upstreams, found)
-            nursery.start_soon(self._ask_own_names, network, found)
+            nursery.start_soon(self._check_local_dns, network, found)
         return found
 
     def _ports_taken(self, network: Network) -> list[str]:
@@ -114,34 +116,34 @@ class HostCheck:
     async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
         found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
 
-    async def _ask_own_names(self, network: Network, found: dict[str, Any]) -> None:
-        found["names_answered"] = await network.names_answer()
+    async def _check_local_dns(self, network: Network, found: dict[str, Any]) -> None:
+        found["local_dns_ok"] = await network.local_dns_answers()
 
 
-def _site_findings(subject: HostContext | None) -> Iterator[Finding]:
-    if subject is None or subject.tunnel is None or subject.config is None:
+def _site_findings(context: HostContext | None) -> Iterator[Finding]:
+    if context is None or context.tunnel is None or context.config is None:
         return
-    config, paths = subject.config, subject.tunnel.paths
-    yield from configured_findings(config.host.public_address, paths.own or subject.view.node(paths.node_id))
+    config, paths = context.config, context.tunnel.paths
+    yield from configured_findings(config.host.public_address, paths.own or context.view.node(paths.node_id))
     if paths.sites is not None and (own := paths.own) is not None:
         listening = {"api": config.api.listen_address}
-        if subject.member is not None:
+        if context.member is not None:
             listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
-        sizes = {node.meta.id: subject.network.mtu_bytes_to(node.meta.id) for node in paths.nodes}
-        relay, problem = paths.nodes.get(paths.sites.relay_node_id), subject.tunnel.problem
-        yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, subject.connected(), listening))
+        sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in paths.nodes}
+        relay, problem = paths.nodes.get(paths.sites.relay_node_id), context.tunnel.problem
+        yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, context.connected(), listening))
 
 
-def alert_facts(subject: HostContext) -> dict[str, Any]:
+def alert_facts(context: HostContext) -> dict[str, Any]:
     """Returns the fields of HostFacts that alerts use and that need no survey of the machine."""
     return {
-        "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
-        "renewal_problem": subject.renewal.problem,
-        "backup_problem": subject.backups.current_problem() if subject.backups is not None else "",
-        "network_error": subject.network_agent.error,
-        "loops_failing": _loops_failing(subject.leadership),
+        "certificate_left_ms": validity_unix_ms(context.identity.certificate)[1] - clock.unix_ms(),
+        "renewal_problem": context.renewal.problem,
+        "backup_problem": context.backups.current_problem() if context.backups is not None else "",
+        "network_error": context.network_agent.error,
+        "loops_failing": _loops_failing(context.leadership),
         "side_loops_failing": side_loops.failing(),
-        **_consensus_facts(subject),
+        **_consensus_facts(context),
     }
 
 
@@ -157,14 +159,14 @@ def table_facts(usage: Usage) -> dict[str, Any]:
     }
 
 
-def _consensus_facts(subject: HostContext) -> dict[str, Any]:
-    if subject.member is None:
+def _consensus_facts(context: HostContext) -> dict[str, Any]:
+    if context.member is None:
         return {}
-    status = subject.member.status()
+    status = context.member.status()
     return {
-        "raft_error": consensus_problem(status, subject.connected()),
+        "raft_error": consensus_problem(status, context.connected()),
         "raft_disk_full": status.disk_full,
-        "raft_advice": state_advice(status, subject.identity, subject.view),
+        "raft_advice": state_advice(status, context.identity, context.view),
     }
 
 
@@ -175,17 +177,17 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
     return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
 
 
-async def _voter_round_trips_ms(subject: HostContext) -> dict[str, int]:
+async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
     """Measures round trips from this voter to the others, taking the shortest of a few to ignore brief load."""
-    desired = subject.network.desired
+    desired = context.network.desired
     found: dict[str, int] = {}
-    voters = {node.meta.id for node in subject.view.nodes if node.voter}
+    voters = {node.meta.id for node in context.view.nodes if node.voter}
     if desired is None or desired.local.node_id not in voters:
         return {}
 
     async def measure(node_id: str, address: str) -> None:
         for _ in range(ROUND_TRIPS):
-            if (seconds := await subject.network.probe(address, SMALL_PACKET_BYTES)) is not None:
+            if (seconds := await context.network.probe(address, SMALL_PACKET_BYTES)) is not None:
                 found[node_id] = min(round(seconds * 1000), found.get(node_id, 1 << 31))
 
     with trio.move_on_after(MEASURING_S_MAX):

@@ -19,9 +19,9 @@ from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
 
-UNDERLAY, OVERLAY, LARGE = UNDERLAY_PATH, "overlay path", "overlay MTU"
+UNDERLAY, OVERLAY, OVERLAY_MTU = UNDERLAY_PATH, "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
-STEADY_PERIODS = 2
+IDLE_INTERVAL_FACTOR = 2
 REPEAT_CONDITIONS_SECONDS = 300.0  # the leader discards paths to down hosts, so they are reported again
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
@@ -30,7 +30,7 @@ _PROBLEMS = {
     OVERLAY: "probes of {name} over the overlay ({address}) are not answered, those over the underlay are",
     LOSSES[UNDERLAY]: "many probes of {name} at {address} are lost on the way",
     LOSSES[OVERLAY]: "many probes of {name} over the overlay ({address}) are lost, those over the underlay are not",
-    LARGE: "packets of {size} bytes over the overlay do not arrive at {name}, small ones do",
+    OVERLAY_MTU: "packets of {size} bytes over the overlay do not arrive at {name}, small ones do",
 }
 
 
@@ -57,10 +57,10 @@ class Prober:
         """Probes until cancelled."""
         repeat_at = trio.current_time() + REPEAT_CONDITIONS_SECONDS
         while True:
-            period = int(clock.unix_s() / self._period_s)
+            round_index = int(clock.unix_s() / self._period_s)
             desired = self._network.desired
             if desired is not None:
-                await self._round(desired, period)
+                await self._round(desired, round_index)
                 if (
                     any(state.failing or state.lossy for state in self._states.values())
                     and trio.current_time() > repeat_at
@@ -70,7 +70,7 @@ class Prober:
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
             steady = small and not any(state.suspicious for state in self._states.values())
-            await beat.sleep(self._period_s * (STEADY_PERIODS if steady else 1))
+            await beat.sleep(self._period_s * (IDLE_INTERVAL_FACTOR if steady else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
         """Returns a condition for each path that now fails or loses packets."""
@@ -81,14 +81,14 @@ class Prober:
         found = []
         for (node_id, path), state in sorted(self._states.items()):
             kind = path if state.failing else LOSSES.get(path, "") if state.lossy else ""
-            if kind and node_id in hosts and not self._explained(node_id, path):
+            if kind and node_id in hosts and not self._is_inhibited(node_id, path):
                 words = self._message(hosts[node_id], kind)
                 found.append(objects.NodeCondition(kind=kind, node_id=node_id, message=words))
         return found
 
-    def _explained(self, node_id: str, path: str) -> bool:
+    def _is_inhibited(self, node_id: str, path: str) -> bool:
         """Returns whether a simpler path to the same host is failing or lossy too."""
-        order = (UNDERLAY, OVERLAY, LARGE)
+        order = (UNDERLAY, OVERLAY, OVERLAY_MTU)
         simpler = (self._states.get((node_id, each)) for each in order[: order.index(path)])
         return any(state is not None and (state.failing or state.lossy) for state in simpler)
 
@@ -98,12 +98,12 @@ class Prober:
             address += f" in the tunnel between sites (UDP port {SITE_PORT})"
         return _PROBLEMS[kind].format(name=host.name, address=address, size=self._network.mtu_bytes_to(host.node_id))
 
-    async def _round(self, desired: DesiredNetwork, period: int) -> None:
+    async def _round(self, desired: DesiredNetwork, round_index: int) -> None:
         others = ring(desired.local, desired.hosts)
         self._forget_all_but(others)
         suspects = {node_id for (node_id, _), state in self._states.items() if state.suspicious}
         async with trio.open_nursery() as nursery:
-            for host in sample(others, period, suspects):
+            for host in sample(others, round_index, suspects):
                 nursery.start_soon(self._probe, host)
         self._reports.conditions(SOURCE, self.failing())
 
@@ -115,13 +115,13 @@ class Prober:
                 gauge.forget(path, before[node_id])
 
     async def _probe(self, host: Host) -> None:
-        if not await self._path(host, UNDERLAY, host.address, SMALL_PACKET_BYTES):
+        if not await self._probe_path(host, UNDERLAY, host.address, SMALL_PACKET_BYTES):
             return
         large_bytes = self._network.mtu_bytes_to(host.node_id)
-        if await self._path(host, OVERLAY, host.tunnel_address, SMALL_PACKET_BYTES) and large_bytes:
-            await self._path(host, LARGE, host.tunnel_address, large_bytes)
+        if await self._probe_path(host, OVERLAY, host.tunnel_address, SMALL_PACKET_BYTES) and large_bytes:
+            await self._probe_path(host, OVERLAY_MTU, host.tunnel_address, large_bytes)
 
-    async def _path(self, host: Host, path: str, address: str, packet_bytes: int) -> bool:
+    async def _probe_path(self, host: Host, path: str, address: str, packet_bytes: int) -> bool:
         seconds: float | None = None
         outcomes: list[bool] = []
         for _ in range(ATTEMPTS_A_ROUND_MAX):

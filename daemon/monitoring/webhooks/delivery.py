@@ -19,7 +19,7 @@ from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.formats import Envelope, mail_text, request_for
 from daemon.monitoring.webhooks.message import Message, one_line
 from daemon.node.errors import Refused
-from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.field_sealing import unseal_field
 from daemon.node.outgoing import Guard, is_public
 from daemon.state.address_guards import refusal, tenant_refusal
 from daemon.state.draft import Draft, preview
@@ -45,7 +45,7 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     if is_rehearsal(context.store):
         return DeliveryResult(HELD_BACK, again=True)
     try:
-        opened = {name: opened_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
+        opened = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
     except Refused as refused:
         return DeliveryResult(refused.message)
     store, url, password = context.store, opened["sealed_url"].decode(), opened["sealed_password"]

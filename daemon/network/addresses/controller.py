@@ -14,7 +14,7 @@ from daemon.network.addresses.dns_regions import HEARTBEAT_EVERY_S, OtherRegions
 from daemon.network.addresses.hooks.runner import HookFailed
 from daemon.network.addresses.plan import HookSchedule
 from daemon.node.identity.authority import cluster_of
-from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.field_sealing import unseal_field
 from daemon.node.ids import new_id
 from daemon.state.cluster_addresses import holder_of
 from daemon.state.draft import Draft
@@ -25,22 +25,22 @@ from proto.cluster_address_pb2 import AddressStatus, ClusterAddress
 from proto.regions_pb2 import Region
 from raft.store import Store
 from raft.watch import ChangeBatch
-from spec.cluster_address import variables_of
+from spec.cluster_address import parse_env_file
 
 logger = logging.getLogger(__name__)
 
 HOOK_S_MAX, TXT_HOOK_S_MAX = 60.0, 15.0
 PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
-HEARD_S_MAX = 10.0
+REGION_TIMEOUT_S = 10.0
 POLL_INTERVAL_S_MAX = 60.0
 
 RunHook = Callable[[str, Sequence[str], Mapping[str, str], float], Awaitable[str]]
-HeardAt = Callable[[str], float | None]  # by a region's id: when it last answered this leader
+LastContact = Callable[[str], float | None]  # by a region's id: when it last answered this leader
 
 
 class AddressController:
-    def __init__(self, voter: VoterContext, run_hook: RunHook, heard_s: HeardAt) -> None:
-        self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
+    def __init__(self, voter: VoterContext, run_hook: RunHook, last_contact_s: LastContact) -> None:
+        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
 
     def loop(self) -> Loop:
         return Loop("cluster addresses", POLL_INTERVAL_S_MAX, self._work, wakes=changes_to("addresses"))
@@ -49,7 +49,7 @@ class AddressController:
         running: list[_AddressWorker] = []
 
         async def run(address: ClusterAddress) -> None:
-            running.append(one := _AddressWorker(self._voter, address, self._run_hook, self._heard_s))
+            running.append(one := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
             try:
                 await one.run()
             finally:
@@ -70,14 +70,16 @@ def _is_relevant(batch: ChangeBatch) -> bool:
 class _AddressWorker:
     """Reconciles one address for one leadership term."""
 
-    def __init__(self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, heard_s: HeardAt) -> None:
+    def __init__(
+        self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, last_contact_s: LastContact
+    ) -> None:
         self.changed = trio.Event()
-        self._voter, self._run_hook, self._heard_s = voter, run_hook, heard_s
+        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
         self._address = address
         self._status = AddressStatus()  # as it is to be stored
         self._status.CopyFrom(address.status)
-        self._hosts, self._regions, self._runs = HostSelector(), OtherRegions(address.dns_name), HookSchedule()
-        self._note_needed = trio.Event()
+        self._hosts, self._regions, self._hook_schedule = HostSelector(), OtherRegions(address.dns_name), HookSchedule()
+        self._heartbeat_needed = trio.Event()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -95,27 +97,27 @@ class _AddressWorker:
         store = self._voter.store
         self._address = address = store.get(ClusterAddress, self._address.meta.id) or self._address
         if is_rehearsal(store):
-            self._status = AddressStatus(held=True)
+            self._status = AddressStatus(held=True)  # publishing is suspended
             await self._store_status()
             return float("inf")
         self._status.held = False
-        wanted = self._plan_name(store) if address.dns_name else await self._plan_floating(store)
+        wanted = self._refresh_dns_records(store) if address.dns_name else await self._refresh_floating_ip(store)
         await self._store_status()
         if not address.hook:
             return float("inf")
-        if self._runs.due_at_s(wanted) <= trio.current_time():
+        if self._hook_schedule.due_at_s(wanted) <= trio.current_time():
             await self._publish(wanted)
             await self._store_status()
-        return 0.0 if self._regions.awaited else min(self._runs.due_at_s(wanted), self._hosts.wake_at_s)
+        return 0.0 if self._regions.awaited else min(self._hook_schedule.due_at_s(wanted), self._hosts.wake_at_s)
 
-    async def _plan_floating(self, store: Store) -> list[str]:
+    async def _refresh_floating_ip(self, store: Store) -> list[str]:
         with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose one
             while (holder := holder_of(store, self._address.ip)) is None:
                 await store.changed(store.revision)
         self._set_hosts([holder] if holder is not None else [])
         return list(self._status.hosts)
 
-    def _plan_name(self, store: Store) -> list[str]:
+    def _refresh_dns_records(self, store: Store) -> list[str]:
         address, status, regions = self._address, self._status, self._regions
         chosen = self._hosts.choose(store, address, trio.current_time())
         self._set_hosts([store.table(objects.Node).by_id()[each] for each in chosen])
@@ -125,7 +127,7 @@ class _AddressWorker:
             status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
             status.awaited_regions[:] = [each for each in regions.awaited if each in regions.silent]
             if regions.needs_heartbeat:
-                self._note_needed.set()
+                self._heartbeat_needed.set()
             else:
                 status.note_problem = ""
         return [] if regions.awaited else of_family([*status.addresses, *regions.addresses], address)
@@ -136,8 +138,8 @@ class _AddressWorker:
         self._status.hosts[:] = [node.meta.name for node in nodes]
 
     def _is_heard(self, region_id: str) -> bool:
-        heard_s = self._heard_s(region_id)
-        return heard_s is not None and trio.current_time() - heard_s < HEARD_S_MAX
+        last_contact_s = self._last_contact_s(region_id)
+        return last_contact_s is not None and trio.current_time() - last_contact_s < REGION_TIMEOUT_S
 
     async def _publish(self, wanted: list[str]) -> None:
         address, status = self._address, self._status
@@ -145,12 +147,12 @@ class _AddressWorker:
         try:
             await self._hook([*verb, *wanted], HOOK_S_MAX)
         except HookFailed as failure:
-            self._runs.failed(wanted, trio.current_time())
+            self._hook_schedule.failed(wanted, trio.current_time())
             if status.hook_problem != str(failure):
                 logger.warning("the hook of address %s failed: %s", address.meta.name, failure)
             status.hook_problem = str(failure)
         else:
-            self._runs.succeeded(wanted, trio.current_time())
+            self._hook_schedule.succeeded(wanted, trio.current_time())
             if status.published != wanted or status.hook_problem:
                 logger.info("%s leads to %s", address.ip or address.dns_name, ", ".join(wanted))
             status.published[:], status.hook_problem = wanted, ""
@@ -159,14 +161,14 @@ class _AddressWorker:
         """Exchanges TXT heartbeats while regions are cut off. Never backs off: peers rely on them for liveness."""
         while True:
             while not self._regions.needs_heartbeat:
-                self._note_needed = trio.Event()
-                await self._note_needed.wait()
+                self._heartbeat_needed = trio.Event()
+                await self._heartbeat_needed.wait()
             began_s = trio.current_time()
             try:
                 await self._exchange_heartbeats()
                 self._status.note_problem = ""
             except HookFailed as failure:
-                self._regions.witness_failed(trio.current_time())
+                self._regions.on_hook_failure(trio.current_time())
                 self._status.note_problem = str(failure)
             self.changed.set()
             await trio.sleep_until(began_s + HEARTBEAT_EVERY_S)
@@ -174,25 +176,25 @@ class _AddressWorker:
     async def _exchange_heartbeats(self) -> None:
         """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
         dns_name, regions = self._address.dns_name, self._regions
-        own, note = (
+        own, heartbeat = (
             heartbeat_name(dns_name, cluster_of(self._voter.store).region),
             heartbeat_of(new_id(), self._status.addresses),
         )
-        await self._hook(["set-txt", own, *note], TXT_HOOK_S_MAX)
+        await self._hook(["set-txt", own, *heartbeat], TXT_HOOK_S_MAX)
         for name in list(regions.silent):
             asked_s = trio.current_time()
-            if regions.read(name, await self._texts(heartbeat_name(dns_name, name)), asked_s):
-                if note[0] not in await self._texts(own):
+            if regions.read(name, await self._get_txt_records(heartbeat_name(dns_name, name)), asked_s):
+                if heartbeat[0] not in await self._get_txt_records(own):
                     raise HookFailed("`get-txt` does not print what `set-txt` has just written")
                 logger.warning("region %s is dark, and is left out of %s", name, dns_name)
                 regions.leave_out(name)
 
-    async def _texts(self, name: str) -> list[str]:
+    async def _get_txt_records(self, name: str) -> list[str]:
         return [each.strip('"') for each in (await self._hook(["get-txt", name], TXT_HOOK_S_MAX)).split()]
 
     async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
         address = self._address
-        variables = variables_of(opened_field(self._voter.identity, address, "sealed_env").decode(errors="replace"))
+        variables = parse_env_file(unseal_field(self._voter.identity, address, "sealed_env").decode(errors="replace"))
         if address.dns_name:
             variables["FAIRWAY_TTL"] = str(address.ttl_s)
         elif (holder := self._voter.store.get(objects.Node, self._status.host_ids[0])) is not None:

@@ -40,7 +40,7 @@ class OtherRegions:
     def __init__(self, dns_name: str) -> None:
         self._dns_name = dns_name
         self._peers: dict[str, _Peer] = {}
-        self.silent: list[str] = []  # whose notes are to be read
+        self.silent: list[str] = []  # regions that do not answer, whose TXT heartbeats are to be read
         self.passive: list[str] = []  # regions that do not manage this name
         self.needs_heartbeat = False
 
@@ -55,6 +55,7 @@ class OtherRegions:
 
     @property
     def dark(self) -> list[str]:
+        """Returns the peers that neither answer nor write heartbeats."""
         return sorted(name for name, peer in self._peers.items() if peer.dark)
 
     def follow(self, regions: Iterable[Region], is_heard: Callable[[str], bool]) -> None:
@@ -88,7 +89,7 @@ class OtherRegions:
         if name in self.silent:
             self._peers[name].addresses, self._peers[name].dark = [], True
 
-    def witness_failed(self, now_s: float) -> None:
+    def on_hook_failure(self, now_s: float) -> None:
         """Restarts the peers' timeouts after a DNS failure, which may have kept them from writing their notes too."""
         for peer in self._peers.values():
             peer.note_since_s = now_s

@@ -12,7 +12,7 @@ from daemon.network.ingress.certificates.issuing import workload_identity
 from daemon.network.ingress.secret_cache import NAMES_AT_ONCE_MAX, Source
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of, open_authority
-from daemon.node.identity.field_sealing import opened_field
+from daemon.node.identity.field_sealing import unseal_field
 from daemon.node.identity.file_sealing import content_of
 from daemon.node.identity.identity import Identity
 from daemon.node.rpc.peers import Peers
@@ -75,7 +75,7 @@ def read_secrets(
             and issued.meta.name in hosts
         ):
             version = SecretName.of_certificate(issued).version
-            content = issued.chain_pem.encode() + opened_field(identity, issued, "sealed_key")
+            content = issued.chain_pem.encode() + unseal_field(identity, issued, "sealed_key")
         elif asked.kind == ProxySecret.KIND_IDENTITY and asked.id in names:
             authority = open_authority(cluster_of(store), identity.cluster_key)
             version, content = str(now_unix_ms), workload_identity(authority, names[asked.id], now_unix_ms)

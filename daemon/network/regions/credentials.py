@@ -7,7 +7,7 @@ import hmac
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.identity.file_sealing import required_key
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import private_key_pem
@@ -32,4 +32,4 @@ def seal_tickets(identity: Identity, region: Region, own: RegionTickets) -> None
 
 def tickets_of(identity: Identity, region: Region) -> RegionTickets:
     """Decrypts the tickets stored in a region. Raises Refused."""
-    return RegionTickets.FromString(opened_field(identity, region, "sealed_tickets"))
+    return RegionTickets.FromString(unseal_field(identity, region, "sealed_tickets"))

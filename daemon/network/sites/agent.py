@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from daemon.network.sites.directory import PeerAddresses, node_key
+from daemon.network.sites.peer_addresses import PeerAddresses, node_key
 from daemon.network.sites.plan import peer_of
 from daemon.network.sites.roster import save_roster
 from daemon.node.identity.identity import Identity
@@ -133,7 +133,7 @@ class TunnelAgent:
 
     async def _apply(self, own: objects.Node) -> None:
         key = private_site_key(self._identity.key)
-        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.paths.complete)
+        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.paths.has_cluster_view)
         began_s, problem = trio.current_time(), ""
         compare = began_s >= self._check_at_s
         try:

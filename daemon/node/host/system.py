@@ -16,7 +16,7 @@ import trio
 
 from daemon.node.config.sections import Config
 from daemon.node.host import facts, updates
-from daemon.node.host import other_programs as neighbours
+from daemon.node.host import other_programs as programs
 from daemon.node.host.conditions import Readings
 from daemon.node.host.counters import HostCounters, read_host
 from daemon.node.host.description import describe_host
@@ -62,8 +62,8 @@ class Survey:
     address_conflict: str = ""
     address_missing: bool = False
     filters: list[str] = field(default_factory=list)
-    filters_in_the_way: list[str] = field(default_factory=list)
-    neighbours: OtherPrograms = field(default_factory=OtherPrograms)
+    blocking_firewalls: list[str] = field(default_factory=list)
+    other_programs: OtherPrograms = field(default_factory=OtherPrograms)
     forwarding: bool = True
     clock_unsynchronised: bool = False
     restic_missing: bool = False
@@ -118,10 +118,10 @@ class System:
         return HostListeners(self._config.containerd.cgroup_parent)
 
     def own_ports_taken(self) -> tuple[str, ...]:
-        return neighbours.own_ports_taken(self._config)
+        return programs.own_ports_taken(self._config)
 
     def udp_port_owner(self, port: int) -> str:
-        return neighbours.udp_port_owner(self._config, port)
+        return programs.udp_port_owner(self._config, port)
 
     # ---- how it is doing -----------------------------------------------------------------------------
 
@@ -164,8 +164,8 @@ class System:
             address_conflict=who_else_has(address) if address else "",
             address_missing=bool(address) and not interface_of(address)[0],
             filters=other_filters(),
-            filters_in_the_way=in_the_way(self._prefix),
-            neighbours=neighbours.find_other_programs(self._config, pools),
+            blocking_firewalls=in_the_way(self._prefix),
+            other_programs=programs.find_other_programs(self._config, pools),
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
             restic_missing=shutil.which("restic") is None,

@@ -21,7 +21,7 @@ def seal_fields(identity: Identity, stored: Message) -> None:
             setattr(stored, name, seal(required_key(identity.cluster_key), plain, context))
 
 
-def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
+def unseal_field(identity: Identity, stored: Any, name: str) -> bytes:
     """Returns the plaintext of a sealed field, which may be empty. Raises Refused if this host cannot open it."""
     sealed = getattr(stored, name)
     context = field_context(identity.cluster_id, stored, name)

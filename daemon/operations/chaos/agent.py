@@ -36,7 +36,7 @@ class ChaosAgent:
         async with contextlib.AsyncExitStack() as stack:
             try:
                 async with self._beginning:
-                    process_id = await self._runtime.first_process(request.task_id)
+                    process_id = await self._runtime.init_pid(request.task_id)
                     resources = await trio.to_thread.run_sync(self._prepare, request, process_id)
                     await stack.enter_async_context(hold_fault(resources, fault.duration_ms))
             except (RuntimeFailure, NetworkError, OSError) as error:

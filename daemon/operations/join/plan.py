@@ -7,7 +7,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Protocol
 
-from daemon.leader.feature_level.plan import too_old
+from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.reports.address import version_of
 from daemon.network.sites.roster import stored_roster
 from daemon.node.config.checks import unicast_address_error
@@ -67,7 +67,7 @@ def plan_join(
         raise Refused(problem or "the join token is not known", Kind.DENIED)
     _check_request(store, cluster, request, token.strict)
     about = request.description
-    old = too_old(store, request.name, about.feature_level, about.fairway_version)
+    old = why_too_old(store, request.name, about.feature_level, about.fairway_version)
     if old:
         raise Refused(f"host {request.name!r} cannot join: {old}, then join again", Kind.NOT_POSSIBLE)
     replaced = predecessor(store, token, node_id)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from daemon.network.sites.directory import PeerAddresses
+from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.node.errors import Refused
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem

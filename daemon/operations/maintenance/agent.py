@@ -95,7 +95,7 @@ class MaintenanceAgent:
             return [f"containerd: {host.runtime.error or 'it does not answer'}"]
         if host.network_agent.error or host.network.desired is None:
             return [f"network: {host.network_agent.error or 'it is not set up'}"]
-        problems = [] if await host.network.names_answer() else ["its name server does not answer"]
+        problems = [] if await host.network.local_dns_answers() else ["its name server does not answer"]
 
         async def probe(node: objects.Node) -> None:
             if await host.network.probe(node.network.tunnel_address, SMALL_PACKET_BYTES) is None:

@@ -7,7 +7,7 @@ import grpc
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.node.errors import Refused
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.rpc.fan_out import ask_each
 from daemon.operations.maintenance import steps
 from daemon.operations.maintenance.plan import AnswerKey, answer_key, in_progress, may_start_program, plan_runs
@@ -107,7 +107,7 @@ class MaintenanceController:
         elif run.spec.HasField("package"):
             request.package.CopyFrom(run.spec.package)
         elif run.spec.script_name:
-            request.script = opened_field(self._context.identity, run, "sealed_script")
+            request.script = unseal_field(self._context.identity, run, "sealed_script")
         else:
             request.command = run.spec.command
         return request
@@ -120,5 +120,5 @@ class MaintenanceController:
         return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_POLL_S)
 
     def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:
-        run.sealed_script = opened_field(self._context.identity, schedule, "sealed_script")
+        run.sealed_script = unseal_field(self._context.identity, schedule, "sealed_script")
         seal_fields(self._context.identity, run)

@@ -43,14 +43,14 @@ class Forwarding:
             self._connection_count -= 1
 
     async def _connect(self, start: ForwardStart) -> trio.SocketStream:
-        process_id = await self._runtime.first_process(start.task_id)
+        process_id = await self._runtime.init_pid(start.task_id)
         addresses = (*LOOPBACK, start.address) if start.address else LOOPBACK
         try:
             stream = await dial(Path(f"/proc/{process_id}/ns/net"), addresses, start.port)
         except NetworkError as error:
             raise Refused(f"port {start.port} of the task takes no connection ({error})", Kind.NOT_POSSIBLE) from error
         try:
-            if await self._runtime.first_process(start.task_id) != process_id:  # its PID may have been reused
+            if await self._runtime.init_pid(start.task_id) != process_id:  # its PID may have been reused
                 raise Refused("the task is no longer running", Kind.NOT_POSSIBLE)
         except BaseException:
             await trio.aclose_forcefully(stream)

@@ -12,7 +12,7 @@ from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.moved_leader import MovedLeader
 from daemon.agent.session.transport import LocalTransport, RemoteTransport, Transport
 from daemon.leader.context import VoterContext
-from daemon.network.sites.directory import PeerAddresses
+from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.node.config.sections import Config
 from daemon.node.host.state_advice import state_advice, with_advice
 from daemon.node.host.view import HostView
@@ -47,7 +47,7 @@ class LeaderLink:
             peers,
             self._open_transport,
             self._known,
-            lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.witnesses())],
+            lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.relay_reporters())],
             self._wait_changed,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,

@@ -182,7 +182,7 @@ class Parts:
         self.garbage = GarbageCollector(
             config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
         )
-        self.doctor = DoctorAgent(subject, reports, self.metrics, self.garbage.may_go)
+        self.doctor = DoctorAgent(subject, reports, self.metrics, self.garbage.cleanup_advice)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(
@@ -233,8 +233,8 @@ class Parts:
 
     def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
         state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs
-        intake = TransferLimiter(voter.store, room, state_folder / INCOMING)
-        pulls = ImagePulls(voter, self.runtime.images, intake, self.images.changed)
+        limiter = TransferLimiter(voter.store, room, state_folder / INCOMING)
+        pulls = ImagePulls(voter, self.runtime.images, limiter, self.images.changed)
         updates = ImageUpdates(voter, pulls)
         return VoterParts(
             voter,

@@ -86,12 +86,12 @@ class ImagePulls:
     """Pulls images while this host leads. It exists as long as the host is in the cluster."""
 
     def __init__(
-        self, context: VoterContext, images: ImageStore, intake: TransferLimiter, arrived: Callable[[], None]
+        self, context: VoterContext, images: ImageStore, limiter: TransferLimiter, arrived: Callable[[], None]
     ) -> None:
         self._context = context
         self._images = images
         self._arrived = arrived
-        self.intake = intake
+        self.limiter = limiter
         self.offers = Offers(context)
         self._locks: dict[tuple[Scopes, str], trio.Lock] = {}  # held while a name is pulled
 
@@ -148,7 +148,7 @@ class ImagePulls:
     async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
         store, importer, parts = self._context.store, pull.importer, pull.parts
         sources = self.sources(importer, parts)
-        async with self.intake.turn(PULLS, importer) as reservation, self.puller(importer) as puller:
+        async with self.limiter.slot(PULLS, importer) as reservation, self.puller(importer) as puller:
             if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
                 digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
                 if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):
@@ -210,7 +210,7 @@ class ImagePulls:
             for image in store.table(objects.Image)
             if scope_of(image) in scopes and not is_project_files(image.meta.name)
         }
-        return Proof(await self._images.claims(own), self.intake.folder)
+        return Proof(await self._images.claims(own), self.limiter.folder)
 
     def _may_connect(self, importer: Importer) -> MayConnect | None:
         return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.untrusted else None

@@ -19,41 +19,43 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.words import bytes_text
 
-WAITING_MAX = 100  # for a turn
+WAITING_MAX = 100  # for a slot
 ARCHIVE_OVERHEAD_BYTES = 1 << 20  # an archive is a little larger than its images
 
 
 @dataclass(frozen=True)
-class Lane:
-    what: str
+class TransferKind:
+    """Names a kind of transfer, and says how many of it one tenant may run at once."""
+
+    name: str
     at_once_max: int
 
 
-PULLS = Lane("pulls", 2)  # they share the link and the disk
-UPLOADS = Lane("uploads", 4)
+PULLS = TransferKind("pulls", 2)  # they share the link and the disk
+UPLOADS = TransferKind("uploads", 4)
 
 
 class TransferLimiter:
     """Limits transfers. `store` is unfiltered; `folder` holds uploads and downloads until they are verified."""
 
-    def __init__(self, store: Store, room: ImageSpace, folder: Path) -> None:
+    def __init__(self, store: Store, disk_space: ImageSpace, folder: Path) -> None:
         self.folder = folder
         self._store = store
-        self._room = room
-        self._turns: dict[tuple[Lane, str, bool], trio.Semaphore] = {}
+        self._disk_space = disk_space
+        self._semaphores: dict[tuple[TransferKind, str, bool], trio.Semaphore] = {}
         self._reserved_bytes: Counter[str] = Counter()  # by the tenant whose quota counts them
 
     @contextlib.asynccontextmanager
-    async def turn(self, lane: Lane, importer: Importer) -> AsyncIterator[Reservation]:
+    async def slot(self, kind: TransferKind, importer: Importer) -> AsyncIterator[Reservation]:
         """Waits for a free slot, behind the tenant's own transfers only. Raises Refused."""
         await trio.to_thread.run_sync(lambda: self.folder.mkdir(parents=True, exist_ok=True))
-        key = (lane, importer.owner, importer.untrusted)
-        turns = self._turns.setdefault(key, trio.Semaphore(lane.at_once_max))
-        if turns.statistics().tasks_waiting >= WAITING_MAX:
-            raise Refused(f"{WAITING_MAX} {lane.what} of images are waiting already; try again later", Kind.EXHAUSTED)
-        async with turns:
+        key = (kind, importer.owner, importer.untrusted)
+        semaphore = self._semaphores.setdefault(key, trio.Semaphore(kind.at_once_max))
+        if semaphore.statistics().tasks_waiting >= WAITING_MAX:
+            raise Refused(f"{WAITING_MAX} {kind.name} of images are waiting already; try again later", Kind.EXHAUSTED)
+        async with semaphore:
             images = [image for image in self._store.table(objects.Image) if tenant_of(image) == importer.owner]
-            reservation = Reservation(self, importer, _spare_bytes(self._store, importer.owner, images))
+            reservation = Reservation(self, importer, _quota_headroom_bytes(self._store, importer.owner, images))
             try:
                 yield reservation
             finally:
@@ -65,7 +67,7 @@ class TransferLimiter:
         owner = reservation.importer.owner
         others_bytes = self._reserved_bytes[owner] - reservation.size_bytes
         total_bytes = others_bytes + size_bytes
-        if reservation.spare_bytes is not None and total_bytes > reservation.spare_bytes:
+        if reservation.quota_headroom_bytes is not None and total_bytes > reservation.quota_headroom_bytes:
             others = ", with the other uploads and pulls under way" if others_bytes else ""
             raise Refused(
                 f"the image does not fit into the quota of tenant {owner} "
@@ -73,7 +75,7 @@ class TransferLimiter:
                 f"`fairway image prune`, or have an admin raise it with `fairway quota set {owner} --images SIZE`",
                 Kind.EXHAUSTED,
             )
-        if reservation.importer.untrusted and not self._room.has("", total_bytes, self.folder):
+        if reservation.importer.untrusted and not self._disk_space.has("", total_bytes, self.folder):
             raise Refused("the leader's disk has no room for the image; ask an admin to free space", Kind.EXHAUSTED)
         self._reserved_bytes[owner] = total_bytes
         reservation.size_bytes = size_bytes
@@ -83,19 +85,19 @@ class TransferLimiter:
 class Reservation:
     """Holds the space that one transfer has reserved."""
 
-    intake: TransferLimiter
+    limiter: TransferLimiter
     importer: Importer
-    spare_bytes: int | None  # of the tenant's quota when it began; None: no quota
+    quota_headroom_bytes: int | None  # of the tenant's quota when it began; None: no quota
     size_bytes: int = 0
 
     def grow_to(self, size_bytes: int) -> None:
         """Reserves space, which must happen before the bytes are written. Raises Refused."""
         if size_bytes > self.size_bytes:
-            self.intake.grow(self, size_bytes)
+            self.limiter.grow(self, size_bytes)
 
 
-def _spare_bytes(store: Store, tenant: str, images: Iterable[objects.Image]) -> int | None:
-    """Returns the free quota plus one image, which the new one may replace or equal. The commit counts exactly."""
+def _quota_headroom_bytes(store: Store, tenant: str, images: Iterable[objects.Image]) -> int | None:
+    """Returns the remaining quota plus the largest image, which the new one may replace. The commit checks exactly."""
     quota = quota_of(store, tenant)
     if not quota.HasField("image_bytes"):
         return None

@@ -79,7 +79,7 @@ def closed_hosts(world: World, request: pytest.FixtureRequest) -> Iterator[World
         host.call("check")
 
 
-def names_answer(task: Path) -> bool:
+def local_dns_answers(task: Path) -> bool:
     """At the first try, by the host's own name server."""
     question = b"\x12\x34\x01\0\0\1\0\0\0\0\0\0\x03web\0\0\1\0\1"
     with within_namespace(task, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as asking:
@@ -97,7 +97,7 @@ def test_all_reach_each_other_beside_a_firewall_that_drops(closed_hosts: World) 
 
     def reached() -> bool:
         for task in (world.tasks["one1"], world.tasks["web1"]):
-            if not succeeds(task, "exit 0") or not names_answer(task):
+            if not succeeds(task, "exit 0") or not local_dns_answers(task):
                 return False
         return all(
             succeeds(world.tasks["one1"], f"timeout 2 bash -c 'exec 3<>/dev/tcp/{address}/80'")

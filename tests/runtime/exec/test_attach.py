@@ -212,7 +212,7 @@ def test_a_daemon_that_is_killed_as_it_starts_a_process_blocks_no_container(
                 await trio.sleep(0.02)
             seen = next(container for container in await runtime.list() if container.id == request.id)
             assert (seen.state, seen.pid) == ("running", pids[0])
-            assert await runtime.first_process(request.id) == pids[0]
+            assert await runtime.init_pid(request.id) == pids[0]
             nursery.cancel_scope.cancel()
 
     async def second(runtime: Runtime) -> None:

@@ -116,11 +116,11 @@ def test_container_lifecycle(rig: Rig) -> None:
         with pytest.raises(errors.AlreadyExists):
             await runtime.create(request)
         with pytest.raises(errors.NotFound):
-            await runtime.first_process(request.id)
+            await runtime.init_pid(request.id)
         seen = await listed(runtime, request)
         assert (seen.state, seen.labels["team"]) == ("created", "shop")
 
-        assert await runtime.start(request.id) == seen.pid == await runtime.first_process(request.id)
+        assert await runtime.start(request.id) == seen.pid == await runtime.init_pid(request.id)
         assert (await listed(runtime, request)).state == "running"
         assert usage.cpu_ns(runtime.groups, request.id) > 0 < usage.memory_bytes(runtime.groups, request.id)
         counters = usage.read_counters(runtime.groups, request.id, seen.pid)
@@ -145,7 +145,7 @@ def test_container_lifecycle(rig: Rig) -> None:
         for _ in range(2):
             await runtime.delete(request.id)
         assert await listed(runtime, request) is None
-        for call in (runtime.start, runtime.wait, runtime.first_process, lambda id: runtime.stop(id, "", 0)):
+        for call in (runtime.start, runtime.wait, runtime.init_pid, lambda id: runtime.stop(id, "", 0)):
             assert await failure(call(request.id)) is errors.NotFound
 
     rig.run(body)
@@ -296,7 +296,7 @@ def test_containers_outlive_the_daemon_and_containerd_but_not_a_reboot(rig: Rig)
         assert (await anext(events)).kind is EventKind.RESYNC
         assert (runtime.healthy, runtime.error) == (True, "")
         assert await states(runtime) == [("running", 0), ("stopped", 1), ("created", 0)]
-        assert await runtime.first_process(runs.id) == pid
+        assert await runtime.init_pid(runs.id) == pid
 
     rig.run(second)
     rig.reboot()

@@ -1,4 +1,4 @@
-"""The real meter measures what the simulated one is told: folders, deleted files, and the level of a file system."""
+"""The real meter measures what the simulated one is told: folders, deleted files, and the usage of a file system."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_many_files_in_one_place_do_not_hold_up_the_others(
             (tmp_path / name / str(number)).touch()
         places[Location(DiskStop.PLACE_VOLUME, name)] = LocationInfo(tmp_path, tmp_path / name, "red", (name,))
     steps = iter(range(1000))
-    monkeypatch.setattr(meter, "working_s", lambda: next(steps) * 0.008)  # two steps fit into a slice
+    monkeypatch.setattr(meter, "scan_clock_s", lambda: next(steps) * 0.008)  # two steps fit into a slice
     system = FileSystem(meter, tmp_path, keeps_ballast=False)
     assert [place.id for place in system.measure(places, True, 0).sizes] == ["few"]
     while system.is_measuring:
@@ -119,12 +119,12 @@ def test_deleted_files_count_on_their_own_disk_until_the_container_is_killed(
 @pytest.mark.root
 def test_ballast_takes_space_until_it_is_released(meter: DiskMeter, tmp_path: Path) -> None:
     with small_disk(tmp_path, 64 * MIB) as disk:
-        before = meter.level(disk)
+        before = meter.usage(disk)
         assert meter.locate(disk / "not/yet")[1] == disk and meter.locate(disk)[0] != meter.locate(tmp_path)[0]
         ballast = meter.ballast(disk, 16 * MIB)
         try:
-            trio.run(meter.wait_until, disk, lambda level: level.free.bytes <= before.free.bytes - 16 * MIB, 0.01)
-            assert meter.level(disk).used.inodes == before.used.inodes + ballast.amount.inodes
+            trio.run(meter.wait_until, disk, lambda usage: usage.free.bytes <= before.free.bytes - 16 * MIB, 0.01)
+            assert meter.usage(disk).used.inodes == before.used.inodes + ballast.amount.inodes
         finally:
             ballast.release()
-        assert meter.level(disk) == before
+        assert meter.usage(disk) == before

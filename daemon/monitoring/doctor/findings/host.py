@@ -98,23 +98,23 @@ class HostFacts:
     network_error: str = ""
     drift: Sequence[tuple[float, str]] = ()  # (seconds ago, message), newest last
     path_problems: Sequence[str] = ()
-    names_answered: bool = True
+    local_dns_ok: bool = True
     upstreams: Sequence[str] = ()
     upstreams_silent: Sequence[str] = ()
-    other_filters: Sequence[str] = ()
-    filters_in_the_way: Sequence[str] = ()  # chains that drop what the cluster sends
+    foreign_firewalls: Sequence[str] = ()
+    blocking_firewalls: Sequence[str] = ()  # chains that drop what the cluster sends
     ports_taken: Sequence[str] = ()  # published ports that a host program holds, with its name
-    neighbours: OtherPrograms = field(default_factory=OtherPrograms)
+    other_programs: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
     raft_disk_full: bool = False
     raft_advice: str = ""  # where it lacks the cluster's state
-    set_aside: Sequence[str] = ()  # paths of damaged files that were replaced
-    may_go: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
+    quarantined_files: Sequence[str] = ()  # paths of damaged files that were replaced
+    cleanup_advice: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
     backup_problem: str = ""
     loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
     overload: Overload | None = None  # of the leader
     side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same for this host's own loops
-    member: bool = True
+    in_cluster: bool = True
 
 
 def host_findings(facts: HostFacts) -> list[Finding]:
@@ -124,8 +124,8 @@ def host_findings(facts: HostFacts) -> list[Finding]:
         *_resources(facts),
         *(finding for volume in facts.volumes for finding in volume_findings(volume)),
         *_network(facts),
-        *other_program_findings(facts.neighbours, facts.filters_in_the_way, member=facts.member),
-        *(_names(facts) if facts.member else ()),
+        *other_program_findings(facts.other_programs, facts.blocking_firewalls, in_cluster=facts.in_cluster),
+        *(_names(facts) if facts.in_cluster else ()),
         *_consensus(facts),
     ]
 
@@ -177,7 +177,7 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
             yield make(
                 "disk",
                 f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
-                facts.may_go.get(disk.device)
+                facts.cleanup_advice.get(disk.device)
                 or "remove images and volumes that nobody needs (`fairway df -v`), or give it a larger disk",
             )
         inodes = disk.free_inodes / disk.inodes if disk.inodes else 1.0
@@ -250,7 +250,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "the kernel says that the clock is not synchronised",
             "run chrony or systemd-timesyncd; certificates and logs need clocks that agree",
         )
-    if not facts.forwarding and facts.member:
+    if not facts.forwarding and facts.in_cluster:
         yield error(
             "forwarding",
             "IPv4 forwarding is off (net.ipv4.ip_forward=0): packets of tasks are not forwarded",
@@ -287,10 +287,10 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         )
     for problem in facts.path_problems:
         yield error("paths", problem, "`fairway net trace THIS-HOST OTHER-HOST` says which hop fails")
-    if facts.filters_in_the_way and facts.member:
+    if facts.blocking_firewalls and facts.in_cluster:
         yield error(
             "packet filters",
-            f"another program's firewall drops packets of tasks and hosts: {format_list(facts.filters_in_the_way)}",
+            f"another program's firewall drops packets of tasks and hosts: {format_list(facts.blocking_firewalls)}",
             "fairwayd could not add its rules there: accept there what comes in or goes out by the interfaces fwt* "
             "and fwx0; the daemon's log says why",
         )
@@ -300,15 +300,15 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             f"programs of this host listen on published ports and keep them: {format_list(facts.ports_taken)}",
             "stop the program, or publish another port; other hosts still lead to the service",
         )
-    if facts.other_filters:
+    if facts.foreign_firewalls:
         yield note(
             "packet filters",
-            f"packet filters of other programs may drop packets: {format_list(facts.other_filters)}",
+            f"packet filters of other programs may drop packets: {format_list(facts.foreign_firewalls)}",
         )
 
 
 def _names(facts: HostFacts) -> Iterator[Finding]:
-    if not facts.names_answered:
+    if not facts.local_dns_ok:
         yield error(
             "DNS",
             "this host's name server does not answer: tasks here ask other hosts' after a time-out",
@@ -337,10 +337,10 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
             if facts.raft_disk_full
             else f"its containers keep running; {facts.raft_advice or 'fix the problem and restart fairwayd'}",
         )
-    if facts.set_aside:
+    if facts.quarantined_files:
         yield note(
             "consensus",
-            f"damaged files were replaced, and are kept: {format_list(list(facts.set_aside))}",
+            f"damaged files were replaced, and are kept: {format_list(list(facts.quarantined_files))}",
             "check the disk. They hold keys and settings: delete them when they are no longer needed",
         )
     if facts.backup_problem:

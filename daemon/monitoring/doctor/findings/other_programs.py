@@ -33,9 +33,9 @@ def _without_our_table(path: str) -> str:
     return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
 
 
-def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
+def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, in_cluster: bool) -> Iterator[Finding]:
     """Yields the conflicts. `firewalls` lists other programs' chains that drop the cluster's traffic."""
-    yield from _programs(seen, member=member)
+    yield from _programs(seen, in_cluster=in_cluster)
     if seen.ports_taken:
         yield error(
             "ports",
@@ -62,7 +62,7 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, mem
             "do not reach this host's programs",
             _without_our_table(path),
         )
-    if member:
+    if in_cluster:
         for each in seen.networks_hidden:
             yield error(
                 "address pools",
@@ -83,7 +83,7 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, mem
             f"a firewall drops packets of tasks and lets nobody add rules: table {format_list(seen.locked_firewalls)}",
             "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
         )
-    if firewalls and not member:
+    if firewalls and not in_cluster:
         yield note(
             "packet filters",
             f"another program's firewall drops what it does not know: {format_list(firewalls)}",
@@ -92,10 +92,10 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, mem
         )
 
 
-def _programs(seen: OtherPrograms, *, member: bool) -> Iterator[Finding]:
+def _programs(seen: OtherPrograms, *, in_cluster: bool) -> Iterator[Finding]:
     for program, names in seen.programs.items():
         message, advice = _PROGRAMS[program]
-        yield note("other programs", message.format(format_list(names)), "" if member else advice)
+        yield note("other programs", message.format(format_list(names)), "" if in_cluster else advice)
     if seen.overlay_port_owner:
         yield warning(
             "ports",

@@ -19,7 +19,7 @@ from daemon.network.ingress.certificates.order_shares import AT_ONCE_MAX, OrderS
 from daemon.network.ingress.certificates.route_ca import open_route_ca
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.identity.file_sealing import content_of
 from daemon.node.identity.keys import new_private_key, private_key_pem
 from daemon.state.draft import Draft
@@ -189,7 +189,7 @@ class CertificateController:
                 chain, key = server_certificate(authority, host, clock.unix_ms())
             else:
                 asked = _require_issuer(issuer, certificate.issuer)
-                keys = await self._account_key(asked), opened_field(identity, asked, "sealed_eab_key")
+                keys = await self._account_key(asked), unseal_field(identity, asked, "sealed_eab_key")
                 replaces = certificate.chain_pem if certificate.issued_by == origin else ""
                 chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces))
             await self._change(certificate, issued)
@@ -232,7 +232,7 @@ class CertificateController:
 
         await self._change(issuer, give_key)
         stored = _require_issuer(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
-        return opened_field(self._context.identity, stored, "sealed_account_key")
+        return unseal_field(self._context.identity, stored, "sealed_account_key")
 
     async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
         def challenged(latest: Certificate) -> None:

@@ -14,7 +14,7 @@ from daemon.network.ingress.certificates.plan import wanted_certificates
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import CertificateAuthority, load_certificate, validity_unix_ms
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.identity.identity import Identity
 from daemon.state.draft import Draft
 from daemon.state.route_ca import permits, route_authority
@@ -35,7 +35,7 @@ def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAut
         return open_authority(cluster_of(store), identity.cluster_key)
     if not permits(stored.domains, host):
         raise Refused("it is not in a domain of the CA for routes", Kind.NOT_POSSIBLE)
-    return CertificateAuthority.from_pem(stored.certificate_pem.encode(), opened_field(identity, stored, "sealed_key"))
+    return CertificateAuthority.from_pem(stored.certificate_pem.encode(), unseal_field(identity, stored, "sealed_key"))
 
 
 def describe(store: Store) -> RouteCaReply:
@@ -114,8 +114,8 @@ def _opened(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str
     if not stored.meta.id:
         return RouteAuthority(meta=objects.Meta(id=new_id(), name="routes", format=1))
     authority = deepcopy(stored)
-    authority.sealed_key = opened_field(identity, stored, "sealed_key")
-    authority.sealed_next_key = opened_field(identity, stored, "sealed_next_key")
+    authority.sealed_key = unseal_field(identity, stored, "sealed_key")
+    authority.sealed_next_key = unseal_field(identity, stored, "sealed_next_key")
     return authority
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.identity.identity import Identity
 from proto.data_backups_pb2 import BackupAccess, BackupTarget
 from spec.volumes.backups import location_of
@@ -22,13 +22,13 @@ FILE_ORIGIN = Origin()
 
 def operator_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     """Returns the target's credentials with the operator's password. Raises Refused."""
-    return BackupAccess.FromString(opened_field(identity, target, "sealed_access"))
+    return BackupAccess.FromString(unseal_field(identity, target, "sealed_access"))
 
 
 def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     """Returns the credentials that a host gets for a run. Raises Refused."""
     access = operator_access(identity, target)
-    access.password, access.key_id = opened_field(identity, target, "sealed_host_password").decode(), target.host_key_id
+    access.password, access.key_id = unseal_field(identity, target, "sealed_host_password").decode(), target.host_key_id
     return access
 
 

@@ -66,7 +66,7 @@ class ControlImages:
         self._loaded = loaded
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
-        importer, intake, node_id = importer_of(call.access), self._pulls.intake, call.identity.node_id
+        importer, limiter, node_id = importer_of(call.access), self._pulls.limiter, call.identity.node_id
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
             return lambda draft: plan_arrival(draft, importer, map(Arrived, images), node_id)
@@ -75,8 +75,8 @@ class ControlImages:
             await call.dry_run(arrival(images))
 
         try:
-            async with intake.turn(UPLOADS, importer) as reservation:
-                with tempfile.NamedTemporaryFile(dir=intake.folder, prefix="load-", suffix=".tar") as file:
+            async with limiter.slot(UPLOADS, importer) as reservation:
+                with tempfile.NamedTemporaryFile(dir=limiter.folder, prefix="load-", suffix=".tar") as file:
                     name = await _receive_archive(receive, file, reservation)
                     gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
                     images = await self._images.load_archive(Path(file.name), name or None, gate)

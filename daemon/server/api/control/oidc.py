@@ -11,7 +11,7 @@ from daemon.access.oidc.http import Web
 from daemon.access.oidc.issuer import Issuer
 from daemon.access.oidc.links import link_of
 from daemon.node.errors import Kind, Refused
-from daemon.node.identity.field_sealing import opened_field, seal_fields
+from daemon.node.identity.field_sealing import seal_fields, unseal_field
 from daemon.node.identity.sealing import new_key
 from daemon.node.ids import new_id
 from daemon.state.draft import Draft
@@ -37,8 +37,8 @@ class ControlOidc:
             provider.meta.CopyFrom(objects.Meta(id=new_id(), name=name, format=1))
         else:
             opened = deepcopy(before)
-            opened.sealed_client_secret = opened_field(call.identity, before, "sealed_client_secret")
-            opened.sealed_session_key = opened_field(call.identity, before, "sealed_session_key")
+            opened.sealed_client_secret = unseal_field(call.identity, before, "sealed_client_secret")
+            opened.sealed_session_key = unseal_field(call.identity, before, "sealed_session_key")
             provider = plan.updated(opened, request.provider, request.update)
         plan.complete(provider, call.identity.cluster_id)
         if not request.skip_check:

@@ -8,7 +8,7 @@ from daemon.agent.session.connection import Leader
 from daemon.leader.context import VoterContext, require_voter
 from daemon.leader.node_certificates import sign_renewal
 from daemon.monitoring.doctor.raft_status import local_raft_status
-from daemon.network.sites.directory import PeerAddresses
+from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.service import Receive, Send

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from daemon.agent.disk_guard import pressure
-from daemon.agent.disk_guard.model import Amount, Level, Location, LocationInfo, Snapshot, Verdict
+from daemon.agent.disk_guard.model import Amount, DiskUsage, Location, LocationInfo, Snapshot, Verdict
 from daemon.agent.disk_guard.quota import GRACE_BYTES, QuotaEnforcer, to_report
 from proto.disk_pb2 import DiskStop
 
@@ -28,7 +28,7 @@ def owned(*writers: str, began_empty: bool = False) -> LocationInfo:
 def snapshot(at_s: float, size: int, held: Mapping[str, int], written: Mapping[str, int] | None = None) -> Snapshot:
     used = min(sum(held.values()), size)
     sizes = {volume(name): Amount(amount) for name, amount in held.items() if name != OUTSIDE}
-    return Snapshot(at_s, Level(Amount(size), Amount(used), Amount(size - used)), sizes, written or {})
+    return Snapshot(at_s, DiskUsage(Amount(size), Amount(used), Amount(size - used)), sizes, written or {})
 
 
 def play(size: int, seconds: float, holders: Mapping[str, Holds]) -> tuple[dict[str, Verdict], int]:
@@ -40,12 +40,12 @@ def play(size: int, seconds: float, holders: Mapping[str, Holds]) -> tuple[dict[
     while at_s < seconds:
         held |= {name: int(holds(at_s)) for name, holds in holders.items() if name not in stopped}
         now = snapshot(at_s, size, held)
-        if not history or pressure.has_moved(history[-1].level, now.level, pressure.step(history[-1].level)):
+        if not history or pressure.has_moved(history[-1].usage, now.usage, pressure.step(history[-1].usage)):
             places = {volume(name): owned() if name in stopped else owned(name) for name in held}
             history = pressure.with_snapshot(history, now, places)
             stopped |= {each.task_id: each for each in pressure.culprits(history, places)}
-        at_s += min(pressure.poll_s(now.level), 10)
-    return stopped, now.level.free.bytes
+        at_s += min(pressure.poll_s(now.usage), 10)
+    return stopped, now.usage.free.bytes
 
 
 def grows(per_s: float, start: float = 0, after_s: float = 1, up_to: float = float("inf")) -> Holds:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.feature_level.plan import next_level, plan_level, too_old
+from daemon.leader.feature_level.plan import next_level, plan_level, why_too_old
 from daemon.leader.liveness.plan import Limits, LivenessSignals, plan_liveness
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.voters.plan import plan_voters
@@ -81,9 +81,9 @@ def test_a_voter_that_changes_meanwhile_makes_the_plan_anew() -> None:
 
 def test_an_old_host_is_kept_out_by_name_and_gets_no_vote() -> None:
     store = store_with(2, a=(2, UP), b=(2, UP), c=(1, UP))
-    words = too_old(store, "c", 1, "0.1")
+    words = why_too_old(store, "c", 1, "0.1")
     assert words == ("c runs fairway 0.1, which knows feature level 1; the cluster is at 2: upgrade fairway on c")
-    assert too_old(store, "b", 2, "0.2") == ""
+    assert why_too_old(store, "b", 2, "0.2") == ""
     nodes = list(store.table(objects.Node))
     step = plan_voters(nodes, ["a"], "a", 0, 0, level=1)
     assert step is not None and step.add is not None

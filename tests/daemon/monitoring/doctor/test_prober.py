@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from daemon.agent.reports import Reports
-from daemon.monitoring.doctor.prober import LARGE, OVERLAY, UNDERLAY, Prober
+from daemon.monitoring.doctor.prober import OVERLAY, OVERLAY_MTU, UNDERLAY, Prober
 from daemon.node.metrics import Registry
 from net.model import DesiredNetwork, Host, NetworkConfig
 from net.network import Network
@@ -73,7 +73,7 @@ def test_only_the_simplest_path_that_fails_is_a_condition() -> None:
     async def work() -> None:
         paths, prober, reports, registry = probing()
         for lost, path in (
-            (("10.112.2.1", 1450), LARGE),
+            (("10.112.2.1", 1450), OVERLAY_MTU),
             (("10.112.2.1", 0), OVERLAY),
             (("192.0.2.2", 0), UNDERLAY),
         ):

@@ -14,7 +14,7 @@ import trio
 from bench.scale.worker import node as plain_node
 from daemon.agent.network.plan import NetworkView
 from daemon.network.sites.agent import TunnelAgent
-from daemon.network.sites.directory import PeerAddresses
+from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.network.sites.plan import peer_of
 from daemon.network.sites.roster import load_roster, save_roster
 from daemon.node.host.view import HostView
@@ -89,7 +89,7 @@ def test_no_private_address_of_another_site_is_dialled_or_trusted() -> None:
 
     def follow(relay: str | None) -> set[str]:
         view.apply(HostState(put=[cluster(relay)]))
-        paths.follow()
+        paths.sync_from_view()
         desired = network.desired(view)
         rules.advance(desired, index, index.advance(desired))
         return {each.address for each in overlay_of(desired, 1).forwardings}
@@ -118,7 +118,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_hosts() -> None:
         agent._plan(paths.own, "n1")
         with counted() as work:
             view.apply(HostState(put=[node(hosts + 1, "new", public=True)], removed_keys=["node/n3"]))
-            paths.follow()
+            paths.sync_from_view()
             agent._plan(paths.own, "n1")
             paths.roster()
         return work.lines
@@ -135,7 +135,7 @@ def test_a_host_whose_node_is_gone_keeps_its_tunnel_until_it_leaves(tmp_path) ->
     async def main() -> None:
         await agent._reconcile()
         view.apply(HostState(removed_keys=["node/n0"]))
-        paths.follow()
+        paths.sync_from_view()
         await agent._reconcile()
         assert paths.own is None and tunnel.apply.called and not tunnel.remove.called
         await agent.remove()

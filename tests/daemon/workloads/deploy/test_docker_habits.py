@@ -9,7 +9,7 @@ import pytest
 from cli.compose import project
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
-from daemon.state.templates import filled_task
+from daemon.state.templates import render_task_templates
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import control_pb2 as control
 from proto.rules.levels import DATA_LEVEL
@@ -80,7 +80,7 @@ def test_each_task_gets_its_own_values_and_the_service_keeps_the_template() -> N
     model.settle()
     assert len(model.serving()) == 2
     for task in model.serving():
-        container = filled_task(task, "host", "amd64").spec.container
+        container = render_task_templates(task, "host", "amd64").spec.container
         assert (container.hostname, container.mounts[0].source) == (f"x86_64-{task.slot}", f"data.{task.slot}")
         assert dict(container.environment) == {"A": f"front {task.node_id}", "B": "{{.Name}}"}
     assert [each.action for each in model.deploy(asked).changes] == [Change.UNCHANGED]

@@ -373,7 +373,7 @@ class SimulatedRuntime(Runtime):
         image = await self.images.config(request.image_digest)
         user = await self.user_of(request.image_digest, spec)
         if request.joined is not None:
-            await self.first_process(request.joined.container_id)
+            await self.init_pid(request.joined.container_id)
         async with self._starting.taken(request.tenant):
             oci = oci_spec.build(request, image, user, self._host)
             self._making.add(request.id)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from daemon.agent.disk_guard.meter import BALLAST_FILES, Scan
-from daemon.agent.disk_guard.model import Amount, Level
+from daemon.agent.disk_guard.model import Amount, DiskUsage
 from tests.simulated.world.containerd.container import Container
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class FakeDiskMeter:
 
     def add(self, folder: Path, size_bytes: int, files: int = 0) -> bool:
         """The same for a folder of the host."""
-        free = self.level(folder).free
+        free = self.usage(folder).free
         if size_bytes > free.bytes or files > free.inodes:
             return False
         self._bytes[folder] += size_bytes
@@ -72,28 +72,28 @@ class FakeDiskMeter:
     def locate(self, folder: Path) -> tuple[int, Path]:
         return next((number for number, top in enumerate(self.separate, 1) if folder.is_relative_to(top)), 0), folder
 
-    def level(self, folder: Path) -> Level:
-        device, level = self.locate(folder)[0], Level.of(self._host.kernel.system.statvfs(folder))
+    def usage(self, folder: Path) -> DiskUsage:
+        device, usage = self.locate(folder)[0], DiskUsage.of(self._host.kernel.system.statvfs(folder))
         here = [each for each in self._bytes if self.locate(each)[0] == device]
-        size = level.size._replace(bytes=[level.size.bytes, *self.separate.values()][device])
+        size = usage.size._replace(bytes=[usage.size.bytes, *self.separate.values()][device])
         held = self.ballasts[device].amount if device in self.ballasts else Amount()
-        used_bytes = sum(self._bytes[each] for each in here) if device else level.used.bytes
+        used_bytes = sum(self._bytes[each] for each in here) if device else usage.used.bytes
         used = Amount(used_bytes + held.bytes, sum(self._files[each] for each in here) + held.inodes)
-        return Level(size, used, Amount(max(size.bytes - used.bytes, 0), max(size.inodes - used.inodes, 0)))
+        return DiskUsage(size, used, Amount(max(size.bytes - used.bytes, 0), max(size.inodes - used.inodes, 0)))
 
-    async def wait_until(self, folder: Path, test: Callable[[Level], bool], poll_s: float) -> None:
+    async def wait_until(self, folder: Path, test: Callable[[DiskUsage], bool], poll_s: float) -> None:
         """Polls that could find nothing new are left out."""
         began_s = trio.current_time()
         while True:
             await trio.sleep(poll_s - (trio.current_time() - began_s) % poll_s + 1e-6)
-            if test(self.level(folder)):
+            if test(self.usage(folder)):
                 return
             await self._changed.wait()
 
     def ballast(self, folder: Path, size_bytes: int) -> FakeBallast:
         return FakeBallast(self, self.locate(folder)[0], size_bytes)
 
-    def working_s(self) -> float:
+    def scan_clock_s(self) -> float:
         return 0.0
 
     def scan_folder(self, folder: Path) -> Scan:

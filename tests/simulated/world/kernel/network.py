@@ -69,7 +69,7 @@ class SimulatedNetwork(Network):
         found = names.resolve(name, TYPE_A, names.asker(asker or self._tunnel_address or GATEWAY_ADDRESS))
         return sorted(place.address for place in found.places)
 
-    async def names_answer(self) -> bool:
+    async def local_dns_answers(self) -> bool:
         await trio.lowlevel.checkpoint()
         return self._host.kernel.network is self
 

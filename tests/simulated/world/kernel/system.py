@@ -143,7 +143,7 @@ class SimulatedSystem:
         return Survey(
             missing_features=tuple(self.missing),
             address_missing=address not in ("", self._host.address),
-            neighbours=OtherPrograms(ports_taken=() if pools else self.own_ports_taken()),
+            other_programs=OtherPrograms(ports_taken=() if pools else self.own_ports_taken()),
         )
 
     def containerd_error(self) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.feature_level.plan import too_old
+from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.orchestration.plan import plan
 from daemon.node.errors import Refused
 from daemon.node.identity.authority import cluster_of
@@ -40,7 +40,7 @@ def test_hosts_of_an_older_release_may_join_only_a_real_cluster(rehearsal: bool)
     draft.edit(cluster_of(model.store)).feature_level = SITES_LEVEL
     model.apply(draft.builder())
     restore(model, rehearsal)
-    assert bool(too_old(model.store, "old", SITES_LEVEL, "0.7.0")) == rehearsal
+    assert bool(why_too_old(model.store, "old", SITES_LEVEL, "0.7.0")) == rehearsal
 
 
 @pytest.mark.parametrize("removing", [False, True])

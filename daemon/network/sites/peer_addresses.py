@@ -13,7 +13,7 @@ from proto.paths_pb2 import SiteRoster
 from proto.process.signals import Signal
 from proto.rules.paths import Path, is_stretched, path_between, site_address, site_pool
 
-WITNESSES_MAX = 4
+RELAY_REPORTERS_MAX = 4
 
 
 def node_key(node: objects.Node) -> str:
@@ -21,13 +21,16 @@ def node_key(node: objects.Node) -> str:
 
 
 class PeerAddresses:
-    """Derives paths from the host's view. A roster takes precedence until a leader has sent something newer."""
+    """Derives paths from the host's view.
+
+    A roster, the few nodes that a host needs to reach the leader, takes precedence until the view is newer.
+    """
 
     def __init__(self, cluster_id: str, node_id: str, view: HostView, roster: SiteRoster | None) -> None:
         self.node_id = node_id
         self.sites: objects.Sites | None = None  # None: the cluster is not stretched
         self.nodes = Keyed(node_key)
-        self.complete = False  # else `nodes` are only those of the roster
+        self.has_cluster_view = False  # else `nodes` are only those of the roster
         self.changed = Signal()
         self._cluster_id = cluster_id
         self._view = view
@@ -60,20 +63,20 @@ class PeerAddresses:
         """Returns the other hosts that have a vote."""
         return [node for each in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(each))]
 
-    def witnesses(self) -> list[objects.Node]:
+    def relay_reporters(self) -> list[objects.Node]:
         """Returns public hosts that can report a change of relay, if any voter is behind the relay."""
         if not any(self.path_to(node) is Path.RELAYED for node in self.voters()):
             return []
-        return list(islice((node for node in self.nodes if node.public_address), WITNESSES_MAX))
+        return list(islice((node for node in self.nodes if node.public_address), RELAY_REPORTERS_MAX))
 
     def roster(self) -> SiteRoster:
         relay = self.nodes.get(self.sites.relay_node_id) if self.sites is not None else None
         return roster_of(self._cluster_id, self.sites, [*self.voters(), relay, self.own])
 
-    def follow(self) -> None:
+    def sync_from_view(self) -> None:
         """Updates the paths after a change of the view."""
         view = self._view
-        cluster, told = view.cluster, view.changed_since(self._position, "node")
+        cluster, changed_keys = view.cluster, view.changed_since(self._position, "node")
         if cluster is None or view.position == self._position:
             return
         self._position = view.position
@@ -82,12 +85,12 @@ class PeerAddresses:
             self._roster = None
         if self.sites is None and not is_stretched(cluster):
             return
-        if told is None or outdated or self.sites is None or not is_stretched(cluster):
+        if changed_keys is None or outdated or self.sites is None or not is_stretched(cluster):
             self._read_all()
-        elif told or cluster.sites != self.sites:
+        elif changed_keys or cluster.sites != self.sites:
             self.sites = cluster.sites
-            now = {each: view.node(each) for each in (key.partition("/")[2] for key in told)}
-            self._take(filter(None, now.values()), filter(None, map(self.nodes.get, now)))
+            current = {each: view.node(each) for each in (key.partition("/")[2] for key in changed_keys)}
+            self._apply_changes(filter(None, current.values()), filter(None, map(self.nodes.get, current)))
 
     def learn(self, roster: SiteRoster) -> None:
         """Adopts a roster that the leader sent outside of a session."""
@@ -98,14 +101,14 @@ class PeerAddresses:
     def learn_relay(self, node_id: str) -> None:
         """Adopts the relay reported by any host that knows the leader, while this one has no session."""
         relay = self.nodes.get(node_id)
-        if self.sites is not None and relay is not None and relay.public_address and self.witnesses():
+        if self.sites is not None and relay is not None and relay.public_address and self.relay_reporters():
             sites = objects.Sites(relay_node_id=node_id)
             self.learn(roster_of(self._cluster_id, sites, [*self.voters(), relay, self.own]))
 
     def learn_missing(self, nodes: Iterable[objects.Node]) -> None:
         """Adds voters that this host knows from Raft but not yet from its session."""
         if self.sites is not None and (missing := [node for node in nodes if self.nodes.get(node.meta.id) is None]):
-            self._take(missing, ())
+            self._apply_changes(missing, ())
 
     def _read_all(self) -> None:
         source = self._roster if self._roster is not None else self._view.cluster
@@ -113,10 +116,10 @@ class PeerAddresses:
         listed = list(self._roster.nodes) if self._roster is not None else []
         ids, ordinals = set(map(node_key, listed)), {node.network.ordinal for node in listed}
         viewed = (node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals)
-        self._take([*viewed, *listed] if sites is not None else (), list(self.nodes))
-        self.sites, self.complete = sites, self._view.cluster is not None
+        self._apply_changes([*viewed, *listed] if sites is not None else (), list(self.nodes))
+        self.sites, self.has_cluster_view = sites, self._view.cluster is not None
 
-    def _take(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
+    def _apply_changes(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
         put, removed = list(put), list(removed)
         self.nodes = self.nodes.updated(put, removed)
         self._voting.difference_update(map(node_key, removed))
