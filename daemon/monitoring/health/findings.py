@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 
 from daemon.monitoring.doctor.findings.builders import error, shown_note, warning
 from daemon.monitoring.doctor.findings.cluster import CLUSTER, SERVICES_MAX
@@ -39,7 +40,7 @@ WHY_NOT_LISTED = {
     "zones": "it is advice on where voters are placed",
 }
 
-_OUTAGES = (names.BELOW_REPLICAS, names.ROUTE_FAILING, names.ADDRESS_FAILING)
+_OUTAGES = (names.BELOW_REPLICAS, names.ROUTE_FAILING)
 _NOTES = (names.ROLLED_BACK, names.IMAGE_OUTDATED)
 
 
@@ -63,8 +64,8 @@ def _findings(problems: Sequence[Problem]) -> Iterator[Finding]:
         make = error if is_outage else shown_note if problem.name in _NOTES else warning
         if problem.name == names.DISK_OVERUSE:
             yield make("disk", problem.reason, problem.advice)
-        elif problem.check:
-            yield make(problem.check, problem.reason, problem.advice)
+        elif problem.findings:
+            yield from map(deepcopy, problem.findings)
         else:
             kind = "job " if problem.name in (names.JOB_FAILED, names.JOB_OVERDUE) else ""
             yield make("services", f"{kind}{name_in_cluster(problem.subject)}: {problem.reason}", problem.advice)

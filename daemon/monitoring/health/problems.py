@@ -61,7 +61,7 @@ class Problem:
     rule: AlertRule | None = None  # None: a default alert
     starting: bool = False  # it is excused because a new version is on its way
     ignored: bool = False  # its service wants no alert for it; commands show it all the same
-    check: str = ""  # of `doctor`, if the problem comes from one of its findings
+    findings: Sequence[Finding] = ()  # that `doctor` shows in its place, if it stands for several
     since_unix_ms: int = 0  # as far as the stored objects tell; 0: not known
 
     @property
@@ -143,7 +143,7 @@ def key_of(alert: Alert) -> Key:
 def from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
     if finding is not None:
         critical = finding.level == FINDING_LEVEL_ERROR
-        yield Problem(name, subject, finding.message, finding.advice, critical, check=finding.check, **more)
+        yield Problem(name, subject, finding.message, finding.advice, critical, **more)
 
 
 def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:

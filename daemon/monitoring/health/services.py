@@ -45,9 +45,8 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += _of_paths(health, context)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
-    if has_own_addresses(service.spec):
-        for finding in unserved_addresses(service, context.addresses):
-            yield from from_finding(names.ADDRESS_FAILING, service, finding)
+    if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
+        yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
         yield from _of_image(service, context.images.get(service.meta.id))
 

@@ -19,6 +19,7 @@ from tests.simulated.world.cluster import Cluster
 @pytest.fixture(autouse=True)
 def _cheap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(targets, "_host_password", lambda *given: hashlib.sha256(str(given).encode()).hexdigest())
+    monkeypatch.setattr("proto.formats.passphrase.SCRYPT_LOG2_N", 10)
     monkeypatch.setattr(disks.writers, "WRITE_S", 5.0)
 
 

@@ -62,6 +62,7 @@ def _serve(connection: Connection, folder: Path, programs: Path | None) -> None:
             stored, name, arguments, options = connection.recv()
             access = BackupAccess.FromString(stored)
             access.repository = str(folder)
+            access.environment.update(GOMAXPROCS="1", GOGC="off")  # a quarter less CPU for these tiny repositories
             repository = Repository(access, folder.with_name("restic-work"))
             try:
                 value = trio.run(_call, repository, name, arguments, options)

@@ -38,7 +38,7 @@ def random_kinds(choose: random.Random) -> list[str]:
     return [*choose.sample(LONG_FAULTS, choose.choice([1, 1, 2])), *extras]
 
 
-def compose(hosts: int, job: str = "sleep 1") -> str:
+def compose(hosts: int, job: str = "sleep 1", deadline: str = "") -> str:
     base = {"image": "static-web:1", "init": True}
     services = {
         "web": {"ports": ["19000:8000"], "deploy": {"replicas": min(hosts, 2)}},
@@ -46,7 +46,7 @@ def compose(hosts: int, job: str = "sleep 1") -> str:
         "report": {
             "command": ["sh", "-c", job],
             "deploy": {"mode": "replicated-job"},
-            "x-fairway": {"schedule": {"cron": EVERY_MINUTE}},
+            "x-fairway": {"schedule": {"cron": EVERY_MINUTE}, "job": {"deadline": deadline} if deadline else {}},
         },
     }
     volumes = {"data": image("ext4"), "files": {}}
@@ -122,7 +122,7 @@ class BadDay:
                 self._culprits.append(data.home.name)
             case "hung job":
                 self._deploy_job("sleep infinity")
-                self._undo.append(partial(self._deploy_job, "sleep 1"))
+                self._undo.append(partial(self._deploy_job, "sleep 1", "5m"))  # as the alert advises
             case "crash loop":
                 self._crash_always(cluster.service(f"{APP}/{self._choose.choice(['web', 'db'])}").meta.id)
             case "silence":
@@ -160,9 +160,11 @@ class BadDay:
             for container in host.containerd.running():
                 crash("started", container)
 
-    def _deploy_job(self, script: str) -> None:
+    def _deploy_job(self, script: str, deadline: str = "") -> None:
         cluster = self._cluster
-        cluster.deploy(compose(len(cluster.hosts), script), "--take-over", "--detach", host=cluster.wait_leader())
+        cluster.deploy(
+            compose(len(cluster.hosts), script, deadline), "--take-over", "--detach", host=cluster.wait_leader()
+        )
 
     def _fairway(self, *arguments: str) -> bool:
         return self._cluster.fairway(*arguments, host=self._cluster.wait_leader(), ok=False).returncode == 0

@@ -7,6 +7,7 @@ from daemon.monitoring.alerts import durations, plan
 from daemon.monitoring.doctor import cluster_check
 from daemon.monitoring.doctor.findings import services as service_findings
 from daemon.monitoring.health import context, paths, services
+from daemon.monitoring.health.problems import key_of
 from proto.alerts_pb2 import Alert
 from tests.simulated.disorder.bad_day import APP, LONG_FAULTS, NO_FAULT, BadDay, compose
 from tests.simulated.judge.record import Rule
@@ -58,8 +59,10 @@ def blames_the_other_end(store):
 
 
 def forgets_old_problems(self, problems, alerts, now_s, now_unix_ms, note=durations.Durations.note):
-    for key in [key for key in problems if now_s - self.since_s.get(key, now_s) > 200]:
-        del problems[key]
+    """Takes a problem as over once its alert has fired for a minute."""
+    for alert in alerts:
+        if 0 < alert.fired_unix_ms < now_unix_ms - 60_000:
+            problems.pop(key_of(alert), None)
     note(self, problems, alerts, now_s, now_unix_ms)
 
 
@@ -90,7 +93,7 @@ MUTANTS = {
         "ls",
     ),
     "old alerts are resolved": (
-        "crash loop",
+        "full volume",
         durations.Durations,
         "note",
         forgets_old_problems,

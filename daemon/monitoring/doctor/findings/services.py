@@ -133,7 +133,10 @@ class ServiceHealth:
         if self.service.spec.job.once or not (why := why_overdue(self.service, self.tasks, self.now_unix_ms)):
             return None
         oldest = min(filter(alive, self.tasks), key=age_key, default=None)
-        return self._trouble(why, "`fairway ps -a {name}` and `fairway logs {name}` say more", oldest)
+        advice = "`fairway ps -a {name}` and `fairway logs {name}` say more"
+        if oldest is not None and oldest.status.started_unix_ms:
+            advice += "; to end a run that hangs, deploy with `x-fairway.job.deadline`"
+        return self._trouble(why, advice, oldest)
 
     def automatic_rollback(self) -> ServiceProblem | None:
         """Reports that the cluster took a version back. Only its own rollbacks have a message and no actor."""
