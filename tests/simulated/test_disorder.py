@@ -18,6 +18,7 @@ from tests.simulated.disorder.faults import WEIGHTS
 from tests.simulated.disorder.run import run
 from tests.simulated.judge.record import Rule
 
+OF_TRUTH = {Rule.HARM_REPORTED, Rule.NOT_CALLED_WELL, Rule.RIGHT_SUBJECT}  # health/test_truth.py exercises these
 QUICK_SEEDS = range(6)
 RELEASE_SEEDS = [range(first, first + 50) for first in range(6, 206, 50)]  # in four parts, to fit into the quarters
 
@@ -32,7 +33,7 @@ def test_seed_passes(seed: int) -> None:
 def test_many_seeds_pass_and_exercise_every_rule_and_fault(seeds: range) -> None:
     results = [run(seed) for seed in seeds]
     assert {result.seed: result.problem for result in results if result.problem} == {}
-    assert set(sum((result.counts["checks"] for result in results), Counter())) == set(Rule)
+    assert set(sum((result.counts["checks"] for result in results), Counter())) >= set(Rule) - OF_TRUTH
     assert set(sum((result.counts["faults"] for result in results), Counter())) - set(KINDS) == set(WEIGHTS)
 
 
@@ -48,7 +49,7 @@ def test_seed_gives_the_same_trace_twice_and_in_another_process() -> None:
 def test_failing_seed_is_reported_and_the_next_one_runs(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def crash_or_spin(self: running.Disorder, _: float) -> None:
+    def crash_or_spin(self: running.Disorder, *_: object) -> None:
         if self._simulation.seed == 1:
             assert signal.setitimer(signal.ITIMER_PROF, 0.001)[0], "the seed's CPU time is not limited"
             while True:

@@ -16,10 +16,11 @@ from functools import partial
 from raft.simulation.many import in_processes, seed_range
 from tests.simulated.disorder.bad_day import KINDS
 from tests.simulated.disorder.faults import WEIGHTS
-from tests.simulated.disorder.run import SECONDS, Result, run
+from tests.simulated.disorder.run import SECONDS, Result, has_bad_day, run
 from tests.simulated.judge.record import Rule
 
 CPU_S_MAX = 60.0  # for a seed of the default length; more is a loop that never ends
+BAD_DAY_CPU_S_MAX = 180.0
 PROGRESS_S = 30.0
 
 
@@ -31,12 +32,14 @@ def main(arguments: list[str]) -> int:
     counts["faults"].update(dict.fromkeys((*WEIGHTS, *KINDS), 0))
     failed, simulated_s = [], 0.0
     jobs = max(min(options.jobs, len(options.seeds)), 1)
-    for seed, result in in_processes(partial(_bounded, options.seconds, options.show), iter(options.seeds), jobs):
+    one = partial(_bounded, options.seconds, options.show, options.bad_days)
+    for seed, result in in_processes(one, iter(options.seeds), jobs):
         if options.show:
             print(*result.story, f"seed {seed}: digest {result.digest}", sep="\n")
         if result.problem:
             failed.append(seed)
             length = f" --seconds {options.seconds:g}" if options.seconds != SECONDS else ""
+            length += " --bad-days" * options.bad_days
             print(f"FAILED seed {seed}: {result.problem.removeprefix(f'seed {seed}: ')}")
             print(f"  replay: ./run disorder --simulated --seeds {seed}{length} --show", flush=True)
         for group, found in result.counts.items():
@@ -61,12 +64,13 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--seconds", type=float, default=SECONDS, metavar="S", help="of changes and faults; default %(default)g"
     )
+    parser.add_argument("--bad-days", action="store_true", help="end every seed with faults that last for minutes")
     parser.add_argument("--show", action="store_true", help="print trace, logs and the trace's digest")
     return parser
 
 
-def _bounded(seconds: float, show: bool, seed: int) -> Result:
-    limit_s = CPU_S_MAX * max(seconds / SECONDS, 1.0)
+def _bounded(seconds: float, show: bool, bad_day: bool, seed: int) -> Result:
+    limit_s = CPU_S_MAX * max(seconds / SECONDS, 1.0) + BAD_DAY_CPU_S_MAX * (bad_day or has_bad_day(seed))
 
     def interrupt(*_: object) -> None:
         raise TimeoutError(f"the seed took more than {limit_s:g} s of CPU")
@@ -75,6 +79,6 @@ def _bounded(seconds: float, show: bool, seed: int) -> Result:
     signal.signal(signal.SIGPROF, interrupt)
     signal.setitimer(signal.ITIMER_PROF, limit_s, 1.0)  # again and again, since the product survives errors
     try:
-        return run(seed, seconds, show=show)
+        return run(seed, seconds, show=show, bad_day=bad_day)
     finally:
         signal.setitimer(signal.ITIMER_PROF, 0)

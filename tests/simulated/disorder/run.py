@@ -36,7 +36,7 @@ APP_COUNTS = (1, 1, 2)
 PAUSE_S = (0.0, 3.0)  # of one client between two changes
 BACK_S_MAX = 1.5
 REMOVE_ALL_SHARE = 0.25  # of the seeds
-SEEDS_PER_BAD_DAY = 5  # odd, since even and odd seeds differ
+SEEDS_PER_BAD_DAY = 25  # odd, since even and odd seeds differ
 TRACEBACK_FRAMES_MAX = 8
 PORT = 18000
 PREFIX = "d-"
@@ -76,8 +76,8 @@ class Operator:
 
 
 def has_bad_day(seed: int) -> bool:
-    """Whether faults that last for minutes follow the short ones. They cost more than all the rest of a run."""
-    return seed % SEEDS_PER_BAD_DAY == 0
+    """Whether faults that last for minutes follow the short ones. They cost five times as much as the rest."""
+    return seed % SEEDS_PER_BAD_DAY == SEEDS_PER_BAD_DAY - 1
 
 
 def _subject(request: Any) -> str:
@@ -98,7 +98,7 @@ class Disorder:
         self.faults = Faults(cluster)
         self._working = 0
 
-    def run(self, seconds: float) -> None:
+    def run(self, seconds: float, bad_day: bool) -> None:
         cluster, simulation, model = self._cluster, self._simulation, self._model
         simulation.call(activate, self._operator, model)
         for number in range(2):
@@ -112,7 +112,7 @@ class Disorder:
         cluster.wait_steady()
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
-        if has_bad_day(simulation.seed):
+        if bad_day:
             self.faults.counts.update(BadDay(cluster, self._truth).run(random_kinds(self._choose)))
             self._converge()
         if self._choose.random() < REMOVE_ALL_SHARE:
@@ -206,8 +206,8 @@ def _described(error: Exception) -> str:
     return "".join([f"{verdict or 'crashed'}\n", *traceback.format_exception(crash, limit=-TRACEBACK_FRAMES_MAX)])
 
 
-def run(seed: int, seconds: float = SECONDS, *, show: bool = False) -> Result:
-    """Whatever goes wrong is the result's `problem`. `show`: with the story."""
+def run(seed: int, seconds: float = SECONDS, *, show: bool = False, bad_day: bool = False) -> Result:
+    """Whatever goes wrong is the result's `problem`. `show`: with the story. `bad_day`: whatever the seed."""
     result, cluster, disorder = Result(seed), None, None
     hosts, workers = random.Random(seed).choice(SIZES)
     labels = {ENDPOINTS_LABEL: NEEDED} if seed % 2 else None  # as in a large cluster
@@ -220,7 +220,7 @@ def run(seed: int, seconds: float = SECONDS, *, show: bool = False) -> Result:
             try:
                 cluster.load_image()
                 disorder = Disorder(cluster, receivers)
-                disorder.run(seconds)
+                disorder.run(seconds, bad_day or has_bad_day(seed))
             finally:
                 result.simulated_s, result.digest = cluster.simulation.now_s, cluster.simulation.digest()
                 result.story = cluster.story() if show else []
