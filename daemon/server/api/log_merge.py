@@ -68,7 +68,7 @@ class Source:
                 break
             self._place = end
         taken = host.LogChunk(lines=chunk.lines[start : self._place])
-        for name in ("task_id", "task_name", "app", "node", "searched", "incomplete"):
+        for name in ("task_id", "task_name", "app", "node", "searched", "incomplete", "task_ended"):
             setattr(taken, name, getattr(chunk, name))
         return taken
 

@@ -238,7 +238,7 @@ class LogRelay:
                 if lines or self._search is not None:
                     named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
                     named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
-                    named.scanned_unix_ns = chunk.scanned_unix_ns
+                    named.scanned_unix_ns, named.task_ended = chunk.scanned_unix_ns, ended(task)
                     await forward_to(named)
         except Refused as refused:
             return refused, heard
