@@ -23,6 +23,7 @@ from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
 ID_LENGTH_MIN = 4  # of the beginning of one
+ID_LENGTH_SHOWN = 8
 Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those of its lines that are new
 
 
@@ -130,6 +131,9 @@ class Printer:
         self._fields = [name for name in options.fields.split(",") if name]
         self._filters = [log_fields.parse_filter(text) for text in options.where]
         self._in_group = False
+        self._terminals = {stream: stream.isatty() for stream in (sys.stdout, sys.stderr)}
+        self._first_tasks: dict[tuple[str, str], tuple[str, bool]] = {}  # by app and name: id, and whether it ended
+        self._warned_of_ended = False
 
     def print_all(self, lines: Lines) -> None:
         chunk, new = lines
@@ -158,10 +162,15 @@ class Printer:
             text = _highlighted(line)
         before = "--\n" if line.begins_group and self._in_group else ""
         self._in_group |= line.begins_group
-        if self._region or not _is_one_task(options.targets, chunk):
+        # Only a terminal gets the label, since scripts split the lines at their names.
+        labelled = chunk.task_ended and self._terminals[stream] and not _is_named_by_id(options.targets, chunk)
+        if line.unix_ns and not self._terminals[stream]:
+            self._warn_of_ended(chunk)
+        if self._region or labelled or not _is_one_task(options.targets, chunk):
             name = f"{chunk.app}/{chunk.task_name}" if len(options.targets) > 1 else chunk.task_name
             name = f"{self._region}: {name}" if self._region else name
             colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
+            name += f" (ended {chunk.task_id[:ID_LENGTH_SHOWN]})" if labelled else ""
             before += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:
             before += words.timestamp(line.unix_ns // 1_000_000) + " "
@@ -170,6 +179,17 @@ class Printer:
         stream.buffer.write(before.encode() + text + b"\n")
         if is_error:
             stream.buffer.flush()
+
+    def _warn_of_ended(self, chunk: host_pb2.LogChunk) -> None:
+        """Warns once when an ended task and another one have been printed under the same name."""
+        if self._warned_of_ended:
+            return
+        task_id, ended = self._first_tasks.setdefault((chunk.app, chunk.task_name), (chunk.task_id, chunk.task_ended))
+        if task_id != chunk.task_id and (ended or chunk.task_ended):
+            self._warned_of_ended = True
+            output.warn(
+                f"the lines of {chunk.task_name} include those of ended tasks of that name; -o json tells them apart"
+            )
 
 
 def _highlighted(line: host_pb2.LogLine) -> bytes:
@@ -183,6 +203,7 @@ def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, o
     record: dict[str, object] = {
         "task_id": chunk.task_id,
         "task": chunk.task_name,
+        "task_ended": chunk.task_ended,
         "app": chunk.app,
         "node": chunk.node,
         "unix_ns": line.unix_ns,
@@ -195,7 +216,9 @@ def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, o
 
 
 def _is_one_task(targets: list[str], chunk: host_pb2.LogChunk) -> bool:
+    return (len(targets) == 1 and targets[0].rpartition("/")[2] == chunk.task_name) or _is_named_by_id(targets, chunk)
+
+
+def _is_named_by_id(targets: list[str], chunk: host_pb2.LogChunk) -> bool:
     name = targets[0].rpartition("/")[2]
-    if len(targets) > 1:
-        return False
-    return name == chunk.task_name or (len(name) >= ID_LENGTH_MIN and chunk.task_id.startswith(name))
+    return len(targets) == 1 and len(name) >= ID_LENGTH_MIN and chunk.task_id.startswith(name)
