@@ -18,7 +18,7 @@ PARTIAL_KEPT_MS = 6 * 3_600_000  # whole layers of a pull that failed, for its n
 UPLOAD_KEPT_MS = 6 * 3_600_000  # an archive that was being loaded when the daemon ended
 DAY_MS = 86_400_000
 ANONYMOUS_KEPT_MS = DAY_MS  # for the next task of the slot; sooner where the disk fills
-UNSURE = "no leader has said yet what is needed"
+UNSURE = "the leader has not yet said what is needed"
 LOOSE, CONTAINERS = "loose", "containers"  # ids
 
 
@@ -47,8 +47,8 @@ def image_items(
     for image in space.images:
         since = unused_unix_ms.get(image.digest, image.came_unix_ms)
         name = labels.get(image.digest) or image.names[0]
-        by_tasks = "tasks here need them" if image.digest in needed else "" if sure else UNSURE
-        alone = "" if image.digest in spare else "no two other hosts keep them"
+        by_tasks = "needed by a task on this host" if image.digest in needed else "" if sure else UNSURE
+        alone = "" if image.digest in spare else "fewer than two other hosts have a copy"
         if is_project_files(name):
             alone = "voters keep the files of all projects"
         held = by_tasks or alone
@@ -56,10 +56,10 @@ def image_items(
         if image.snapshots:
             found.append(Item("unpacked", image.digest, name, file_system, image.snapshots, by_tasks, since))
     if space.containers:
-        held = "containers stand on them"
+        held = "in use by containers"
         found.append(Item("unpacked", CONTAINERS, "layers of containers", file_system, space.containers, held))
     if space.loose or space.idle_leases:
-        held = "an image is just coming" if space.writing else ""
+        held = "an image is being pulled or loaded" if space.writing else ""
         since = space.loose_since_unix_ms
         name = "layers of no image"
         found.append(Item("partial", LOOSE, name, file_system, space.loose, held, since, PARTIAL_KEPT_MS))
@@ -77,7 +77,7 @@ def log_items(
     found = []
     keep_ms = keep_days * DAY_MS if keep_days else None
     for log in logs:
-        held = "their tasks run" if in_use(log.id) else "" if sure else UNSURE
+        held = "the task is running" if in_use(log.id) else "" if sure else UNSURE
         parts = {f"log/{log.id}": log.size_bytes}
         found.append(Item("log", log.id, log.id, file_system, parts, held, log.changed_unix_ms, keep_ms))
     return found
@@ -101,10 +101,10 @@ def volume_items(
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
         held = "" if sure else UNSURE
         if volume.task_id:
-            held = "tasks have them" if in_use(volume.task_id) else held
+            held = "in use by a task" if in_use(volume.task_id) else held
             keep_ms, by_itself = ANONYMOUS_KEPT_MS, True
         elif volume.id in known:
-            held = "the cluster has them"
+            held = "named volumes stay until `fairway volume rm`"
         elif volume.id in unchanged:
             keep_ms, by_itself = ANONYMOUS_KEPT_MS, True
         found.append(Item("volume", volume.id, name, file_system, parts, held, since, keep_ms, by_pressure=by_itself))
@@ -115,7 +115,7 @@ def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) ->
     """Returns an item for each archive of `image load`. A recent one may still be loading, and is kept."""
     found = []
     for file in files:
-        held = "they may be being loaded" if now_unix_ms - file.changed_unix_ms < UPLOAD_KEPT_MS else ""
+        held = "a load may still be running" if now_unix_ms - file.changed_unix_ms < UPLOAD_KEPT_MS else ""
         parts = {f"upload/{file.id}": file.size_bytes}
         found.append(Item("upload", file.id, file.id, file_system, parts, held, file.changed_unix_ms, UPLOAD_KEPT_MS))
     return found

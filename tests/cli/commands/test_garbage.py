@@ -28,7 +28,11 @@ HOST = garbage_pb2.HostSpace(
         garbage_pb2.SpaceKind(kind="partial"),
         garbage_pb2.SpaceKind(kind="log", count=2, needed_count=2, size_bytes=MIB),
     ],
-    items=[garbage_pb2.SpaceItem(kind="image", name="web:1", size_bytes=40 * MIB, needed_by="tasks here need them")],
+    items=[
+        garbage_pb2.SpaceItem(
+            kind="image", name="web:1", size_bytes=40 * MIB, needed_by="needed by a task on this host"
+        )
+    ],
 )
 
 
@@ -45,7 +49,7 @@ def test_df_shows_each_host_and_what_could_be_freed(server: ControlServer, fairw
     assert ended.out.splitlines()[2].split() == ["Images", "3", "1", "60M", "20M"]
     ended = fairway("df", "host-1", "-v")
     assert server.asked("ReadSpace")[-1] == control_pb2.ReadSpaceRequest(nodes=["host-1"], items=True)
-    assert " ".join(ended.out.splitlines()[-1].split()) == "image web:1 40M - tasks here need them"
+    assert " ".join(ended.out.splitlines()[-1].split()) == "image web:1 40M - needed by a task on this host"
     assert json.loads(fairway("df", "-o", "json").out)[0]["file_systems"][0]["used_percent"] == 86
 
 

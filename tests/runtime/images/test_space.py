@@ -226,11 +226,11 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
                 os.posix_fallocate(file.fileno(), 0, low + (7 << 20))
             await until(lambda: reports._all_conditions())
             message = reports._all_conditions()[0].message
-            assert "more than 85 % is used" in message and "tasks here need them" in message
+            assert "more than 85 % is used" in message and "needed by a task on this host" in message
             assert await layers() == [False, False, True]
             told = await collector.space(with_items=True)
             assert {kind.kind: kind.count for kind in told.kinds}["image"] == 3
-            assert any(item.needed_by == "tasks here need them" for item in told.items)
+            assert any(item.needed_by == "needed by a task on this host" for item in told.items)
 
             ballast.unlink()
             await until(lambda: not reports._all_conditions())

@@ -114,10 +114,16 @@ def test_what_is_shared_with_what_is_needed_frees_nothing() -> None:
 
 
 def test_what_holds_the_disk_is_said() -> None:
-    items = [item("image", "runs", 0, "tasks here need them", base=50), item("log", "l", 0, "their tasks run", l=3)]
+    items = [
+        item("image", "runs", 0, "needed by a task on this host", base=50),
+        item("log", "l", 0, "the task is running", l=3),
+    ]
     planned = garbage_plan.plan(systems(90), items, NOW, HIGH, LOW)
     assert planned.short_bytes[1] == 15
-    assert garbage_plan.format_retention_reasons(items, 1) == "images: tasks here need them; logs: their tasks run"
+    assert (
+        garbage_plan.format_retention_reasons(items, 1)
+        == "images: needed by a task on this host; logs: the task is running"
+    )
 
 
 def test_an_inode_shortage_counts_as_well() -> None:
@@ -191,8 +197,8 @@ def test_what_frees_room_is_named_the_largest_first() -> None:
         Item("volume", "b", "shop/old", 1, {"b": 900 * mib}),
         Item("unpacked", "c", "web:1", 1, {"c": 100 * mib}),
         Item("partial", "d", "layers of no image", 1, {"d": mib}),
-        Item("volume", "e", "shop/db", 1, {"e": 5000 * mib}, needed_by="the cluster has them"),
-        Item("volume", "f", "shop/db", 2, {"f": 5000 * mib}, needed_by="the cluster has them"),
+        Item("volume", "e", "shop/db", 1, {"e": 5000 * mib}, needed_by="named volumes stay until `fairway volume rm`"),
+        Item("volume", "f", "shop/db", 2, {"f": 5000 * mib}, needed_by="named volumes stay until `fairway volume rm`"),
     ]
     words = garbage_plan.format_freeing(items, 1)
     assert words.startswith("`fairway prune --logs --volumes` on this host frees room")
