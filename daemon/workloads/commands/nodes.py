@@ -9,7 +9,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.node_names import labels_error
 from daemon.state import site_rules as rules
 from daemon.state.backups import is_guarded, note_loss
-from daemon.state.claims import has_held_data, outlives_host
+from daemon.state.claims import has_held_data, is_lost, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
@@ -111,9 +111,11 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     store = draft.store
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
-    volumes = store.table(objects.Volume).by("node", node.meta.id)
+    held = store.table(objects.Volume).by("node", node.meta.id)
+    volumes, set_aside = [each for each in held if not is_lost(each)], [each for each in held if is_lost(each)]
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
+        _check_none_set_aside(node, set_aside)
         _check_none_kept(node, tasks)
     for lease in leases_held_by(store, node.meta.id):
         draft.delete(lease)
@@ -143,9 +145,13 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if waiting := [each for each in volumes if each not in taken and is_guarded(each) and has_held_data(each)]:
         message += f" The tasks of {_volumes(waiting)} wait for `fairway volume restore --all`."
     if empty := [each for each in volumes if each not in taken and each not in waiting]:
-        message += f" What it held of {_volumes(empty)} is no longer in the cluster; they start empty on other hosts."
+        starts = "they start empty on other hosts" if len(empty) > 1 else "it starts empty on another host"
+        message += f" What it held of {_volumes(empty)} is no longer in the cluster; {starts}."
     if waiting or any(map(has_held_data, empty)):
         message += " The data stay on its disks: if it joins again, `fairway volume adopt` brings them back."
+    if set_aside:
+        message += f" The old data that a failover had set aside there are given up: {_volumes(set_aside)}."
+        message += " No task uses those."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     had_keys = node.voter or serves_ingress(node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
@@ -188,6 +194,15 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
             "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
             "or give them up with --force. To repair a damaged host, leave it in the cluster: `fairway status` there "
             "says how",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _check_none_set_aside(node: objects.Node, volumes: list[objects.Volume]) -> None:
+    if volumes:
+        raise Refused(
+            f"{node.meta.name} holds old data that a failover set aside, and that no task uses: {_volumes(volumes)}. "
+            "Save them while the host is up (`fairway volume export`), or give them up with --force",
             Kind.NOT_POSSIBLE,
         )
 

@@ -236,7 +236,7 @@ def test_a_node_in_use_or_with_data_is_removed_only_by_force() -> None:
     message, builder = run_plan(
         plan_remove_node, Draft(model.store, 0, str), control.RemoveNodeRequest(node=home, force=True)
     )
-    assert "start empty on other hosts" in message
+    assert "it starts empty on another host" in message
     model.apply(builder)
     model.settle()
     assert len(model.serving()) == 3
