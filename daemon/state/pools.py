@@ -86,7 +86,10 @@ class Pools:
             return _has(f"no mkfs.{asked.file_system} or no loop devices", "install it on {host}")
         fitting = [pool for pool in has.pools if _fits(pool, asked)]
         if not fitting:
-            return _has(f"no working {_message(asked)}", "add one to storage.pools in {host}'s fairwayd.toml")
+            remedy = "add one to storage.pools in {host}'s fairwayd.toml"
+            if needs_reflinks(asked):
+                remedy = f"choose `filesystem: btrfs`, whose copies work on any pool, or {remedy}"
+            return _has(f"no working {_message(asked)}", remedy)
         if (granted := self._granted.get(volume.meta.tenant)) is not None:
             fitting = [pool for pool in fitting if pool.name == DEFAULT_POOL or pool.name in granted]
         if not fitting:

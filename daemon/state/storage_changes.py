@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from daemon.node.errors import Kind, Refused
 from daemon.state.claims import claim_folder, lease_ms_of
 from daemon.state.draft import Draft
@@ -29,11 +31,24 @@ def is_convertible(storage: Storage) -> bool:
     return driver_of(storage) in (LOCAL, IMAGE)
 
 
-def _conversion_advice(volume: Volume, had: Storage, asked: Storage) -> str:
-    """Returns advice for a change that needs the data to be copied."""
-    if not is_convertible(had) or not is_convertible(asked):
+def conversion_obstacle(draft: Draft, volume: Volume, asked: Storage) -> str:
+    """Returns why the volume's host cannot take the converted volume, with the next step; empty if it can."""
+    home, new = draft.store.get(Node, volume.node_id), Volume(meta=volume.meta, storage=asked)
+    if home is None or not (refusal := draft.pools.refusal(home, [new])):
+        return ""
+    new.storage.size_bytes = 0
+    beside = "" if draft.pools.refusal(home, [new]) else " beside the old data"
+    remedy = refusal.remedy.replace("{host}", home.meta.name)
+    return f"{home.meta.name} {refusal.verb_one}{beside}" + (f"; {remedy}" if remedy else "")
+
+
+def _conversion_advice(draft: Draft, volume: Volume, asked: Storage, named: Volume) -> str:
+    """Returns advice for a change that needs the data to be copied. It says so if the conversion would be refused."""
+    if not is_convertible(volume.storage) or not is_convertible(asked):
         return _REIMPORT_ADVICE
-    words = ["fairway volume convert", full_name(volume), "--driver", driver_of(asked), *options_of(asked)]
+    if obstacle := conversion_obstacle(draft, volume, settled(asked)):
+        return f"it cannot be converted to that either: {obstacle}. Then deploy again"
+    words = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
     return f"convert it with its data, and deploy again: {' '.join(words)}"
 
 
@@ -97,11 +112,11 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
         return []
     if volume.HasField("conversion"):
         raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
-    way = _conversion_advice(named or volume, had, asked)
+    way = partial(_conversion_advice, draft, volume, asked, named or volume)
     if key := immutable_difference(had, asked):
-        raise Refused(f"{name} exists, so its {key} cannot change; {way}", Kind.NOT_POSSIBLE)
+        raise Refused(f"{name} exists, so its {key} cannot change; {way()}", Kind.NOT_POSSIBLE)
     if asked.copies and Can.REPLICATE not in capabilities(had):
-        raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way}", Kind.NOT_POSSIBLE)
+        raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way()}", Kind.NOT_POSSIBLE)
     if asked.size_bytes > had.size_bytes:
         grow(draft, volume, asked.size_bytes)
     copied, edited = had.copies, draft.edit(volume)
@@ -111,7 +126,7 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
     for node, pool in _pools_of(draft, volume) if needs_reflinks(edited.storage) and not copied else ():
         if not pool.reflinks:
             words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
-            raise Refused(f"{name}: {words}; {way}", Kind.NOT_POSSIBLE)
+            raise Refused(f"{name}: {words}; {way()}", Kind.NOT_POSSIBLE)
     if edited.HasField("storage") and (home := draft.store.get(Node, edited.node_id)) is not None:
         claim_folder(edited, home)
     if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim

@@ -6,7 +6,7 @@ from daemon.leader.orchestration.placement.volume_failover import why_busy
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims
 from daemon.state.draft import Draft
-from daemon.state.storage_changes import change_storage, is_convertible
+from daemon.state.storage_changes import change_storage, conversion_obstacle, is_convertible
 from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
@@ -29,8 +29,7 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
             change_storage(draft, volume, asked)
             continue
         home, new = nodes[volume.node_id], Volume(meta=volume.meta, storage=asked)
-        if refusal := draft.pools.refusal(home, [new]):
-            words = f"{home.meta.name} {refusal.verb_one} beside the old data"
+        if words := conversion_obstacle(draft, volume, asked):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {words}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, home)
         pool = draft.pools.reserve(home, new)
