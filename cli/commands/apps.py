@@ -13,6 +13,7 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, p
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.printing.causes import warn_of_causes
 from cli.problems import app_state, problems_if_known, summaries
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
@@ -79,12 +80,13 @@ def ps(options: argparse.Namespace) -> int:
 
 
 def _mention_problems(cluster: Cluster, listing: Listing) -> None:
-    """Warns of the listed services' problems, except those that the table and its faults show."""
+    """Warns of the listed services' problems, except those that the table and its faults show, and of their causes."""
     listed = {task.service_id for task in listing.tasks}
     if listed and (known := problems_if_known(cluster)) is not None:
         sys.stdout.flush()
         for line in summaries(each for each in known.problems if each.subject_id in listed and each.name not in _SHOWN):
             output.warn(line)
+        warn_of_causes(known.problems, listed)
 
 
 def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:

@@ -35,7 +35,8 @@ def drain(options: argparse.Namespace) -> int:
         output.warn(interruption)
     if options.detach:
         return EXIT_OK
-    live, started_s = Live(sys.stderr if options.output == "json" else sys.stdout), time.monotonic()
+    live = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
+    started_s = time.monotonic()
     until_s, unfinished = started_s + timeout_ms / 1000, "tasks are left"
     where = f"--node {node.meta.name}"
     try:

@@ -6,13 +6,16 @@ import argparse
 import sys
 import time
 
+from cli.commands.long_lists import TASKS_PER_PAGE, pages
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
+from cli.printing.jobs import is_job
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
+from cli.progress.stages import ended, reason
 from cli.targets import full_name, list_services, one_service
 from proto import control_pb2, objects_pb2
 
@@ -57,13 +60,24 @@ def history(options: argparse.Namespace) -> int:
         )
         output.print_json([*revisions, output.plain(present)])
         return EXIT_OK
-    output.print_table(
-        ("REVISION", "AGE", "STATE", "IMAGE", "BY", "CHANGE"), history_rows(service, time.time_ns() // 1_000_000)
-    )
+    request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
+    replies = pages(cluster.read(f"list tasks of {name}").ListTasks, request, TASKS_PER_PAGE)
+    failing = [task for reply in replies for task in reply.tasks if _is_failing(task, service)]
+    rows = history_rows(service, time.time_ns() // 1_000_000, failing=bool(failing))
+    output.print_table(("REVISION", "AGE", "STATE", "IMAGE", "BY", "CHANGE"), rows)
+    if failing:
+        output.warn(f"{failing[0].meta.name} {reason(failing[0])}")
     return EXIT_OK
 
 
-def history_rows(service: objects_pb2.Service, now_unix_ms: int) -> list[tuple[str, ...]]:
+def _is_failing(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
+    """Returns whether the task is of the newest revision, follows a failed one, and is not ready yet."""
+    is_newest = (task.service_id, task.generation) == (service.meta.id, service.generation)
+    is_awaited = task.desired == objects_pb2.DESIRED_STATE_RUNNING and not task.status.ready
+    return is_newest and is_awaited and bool(task.attempt) and not (is_job(service) or ended(task))
+
+
+def history_rows(service: objects_pb2.Service, now_unix_ms: int, *, failing: bool = False) -> list[tuple[str, ...]]:
     """Oldest first; the last is what the service is now."""
     rows: list[tuple[str, ...]] = []
     for revision in service.revisions:
@@ -72,7 +86,7 @@ def history_rows(service: objects_pb2.Service, now_unix_ms: int) -> list[tuple[s
         image, actor = revision.spec.container.image, revision.actor or "-"
         rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))
     rollout = service.rollout
-    state = rollout_words(service)
+    state = rollout_words(service) + (", failing" if failing and rollout.state != _Rollout.STATE_FAILED else "")
     age = words.age(rollout.started_unix_ms or service.meta.created_unix_ms, now_unix_ms)
     change = rollout.reason or ("first" if not rows else "")
     rows.append((str(service.generation), age, state, service.spec.container.image, _actor_of(service) or "-", change))

@@ -12,11 +12,13 @@ from cli.connection import Cluster, connect
 from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
+from proto.storage_pb2 import VolumeProblem
 from spec.volumes.storage import full_name, kind_words, state_words
-from spec.words import bytes_text
+from spec.words import advice_in, bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
+ADVISED_MAX = 10  # next steps below the table of volumes
 _ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
 
 
@@ -48,7 +50,11 @@ def ls_volumes(options: argparse.Namespace) -> int:
         )
 
     headings = ("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
-    return output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
+    code = output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
+    advised = [(volume, each) for volume in volumes for each in volume.problems if each.advice and as_table]
+    for volume, problem in [each for each in advised if each[1].level == VolumeProblem.LEVEL_ERROR][:ADVISED_MAX]:
+        output.warn(f"volume {full_name(volume)}: {advice_in(volume.meta.tenant, problem.advice)}")
+    return code
 
 
 def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:

@@ -29,6 +29,6 @@ def rollout_words(service: objects_pb2.Service) -> str:
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.state in (_Rollout.STATE_UNSPECIFIED, _Rollout.STATE_DONE):
         return "current"
-    if rollout.state == _Rollout.STATE_GOING and rollout.back_to:
-        return "rolling back"
+    if rollout.state == _Rollout.STATE_GOING:
+        return "rolling back" if rollout.back_to else "rolling out"
     return words.enum(_Rollout.State.DESCRIPTOR, rollout.state)

@@ -15,13 +15,13 @@ LOOK_AGAIN_S = 5.0  # while nothing changes, so that a long wait is reported
 
 
 class Live:
-    """Writes to `stream`; on a terminal the lines shown last are replaced."""
+    """Writes to `stream`; on a terminal the lines shown last are replaced. `gone` is as for `News`."""
 
-    def __init__(self, stream: TextIO) -> None:
+    def __init__(self, stream: TextIO, gone: str = "gone") -> None:
         self.stream = stream
         self._redraws = stream.isatty()
         self._colour = output.colours(stream)
-        self._news, self._began_s = News(), time.monotonic()
+        self._news, self._began_s = News(gone), time.monotonic()
         self._drawn: list[str] = []
 
     def show(self, progress: Progress) -> None:

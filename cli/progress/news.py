@@ -22,7 +22,10 @@ def _waiting(line: Line) -> str:
 
 
 class News:
-    def __init__(self) -> None:
+    """Reports the changes of a progress. `gone` is what it says of a line that is no longer there."""
+
+    def __init__(self, gone: str = "gone") -> None:
+        self._gone = gone
         self._said: dict[str, _Said] = {}
         self._last = Progress(())
 
@@ -34,7 +37,7 @@ class News:
 
     def of(self, progress: Progress, elapsed_s: float) -> list[str]:
         """The reasons of a failure are left to the command's error."""
-        found = [f"{name}: gone" for name in self._said.keys() - {line.name for line in progress.lines}]
+        found = [f"{name}: {self._gone}" for name in sorted(self._said.keys() - {line.name for line in progress.lines})]
         before, self._said, self._last = self._said, {}, progress
         for line in progress.lines:
             said = before.get(line.name, _Said(None, elapsed_s))

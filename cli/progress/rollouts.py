@@ -20,8 +20,10 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import output, words
+from cli.printing.causes import warn_of_causes
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
+from cli.problems import problems_if_known
 from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.serving import check_serving
 from cli.progress.settling import Settling
@@ -82,6 +84,7 @@ class Following:
         failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
         earlier: set[str] | None = None
+        serving: tuple[Line, ...] = ()  # the app's own line, once the wait has come to its routes and ports
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
@@ -97,17 +100,24 @@ class Following:
                             if task.attempt and not (task.status.ready or ended(task))
                         )
                     progress = self._awaited(deploy_progress(reply, self.changed, earlier), reply)
-                    failures.report(reply)
-                    live.show(progress)
-                    if self._is_held_by_fault(progress, reply):
-                        self._check_serving(cluster)
-                    if progress.failed or self._is_hopeless(progress, reply):
-                        raise self._failure(failures, progress, reply)
                     now_s, before_s = time.monotonic(), settles_s
                     settled_s = settling.settled_at_s(reply, now_s)
                     settles_s = settled_s if progress.done else None
-                    if settles_s is not None and settles_s <= now_s:
-                        if self._is_served(cluster, live):
+                    is_settled, shown = settles_s is not None and settles_s <= now_s, progress
+                    if not is_settled and (unstable := settling.unstable(now_s)):
+                        shown = self._awaited(deploy_progress(reply, self.changed, earlier, unstable), reply)
+                    failures.report(reply)
+                    live.show(Progress((*shown.lines, *serving)))
+                    if self._is_held_by_fault(progress, reply):
+                        self._check_serving(cluster)
+                    if progress.failed or self._is_hopeless(progress, reply):
+                        raise self._failure(cluster, failures, progress, reply)
+                    if is_settled:
+                        line = self._serving_line(cluster)
+                        if serving or line.mark != "done":
+                            serving = (line,)
+                            live.show(Progress((*shown.lines, line)))
+                        if line.mark == "done":
                             return
                         settles_s = time.monotonic() + CHECK_AGAIN_S
                     if settles_s != before_s:
@@ -147,14 +157,14 @@ class Following:
             raise CommandFailed(self.operation, harmless("; ".join(reply.errors)), EXIT_TASKS_FAILED)
         return reply
 
-    def _is_served(self, cluster: Cluster, live: Live) -> bool:
-        reply = self._check_serving(cluster)
+    def _serving_line(self, cluster: Cluster) -> Line:
+        """Says whether the hosts serve the app's routes and ports, and prints the warnings once they do."""
+        reply, name = self._check_serving(cluster), f"app {self.request.app}"
         if reply.state == CheckServingReply.STATE_WAITING:
-            live.show(Progress((Line(self.request.app, "going", "not served yet", tuple(reply.errors)),)))
-            return False
+            return Line(name, "going", "not served yet", tuple(reply.errors))
         for warning in reply.warnings:
             output.warn(warning)
-        return True
+        return Line(name, "done", "served")
 
     def _is_hopeless(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
         """A service has failed that was changed now, or that one depends on which is under way. What failed before, and
@@ -186,13 +196,17 @@ class Following:
             what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
             raise CommandFailed(self.operation, f"{what} was removed meanwhile", EXIT_REMOVED)
 
-    def _failure(self, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply) -> CommandFailed:
+    def _failure(
+        self, cluster: Cluster, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply
+    ) -> CommandFailed:
         """Of several services, the worst."""
         app = self.request.app
         found = {line.mark: line for line in reversed(progress.lines)}
         line = found.get("failed") or found.get("back") or found["paused"]
         if line.mark != "paused" and (task := failed_task(reply.tasks, line.name)) is not None:
             failures.close_with(task)
+            if (known := problems_if_known(cluster)) is not None:
+                warn_of_causes(known.problems, {task.service_id})
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"

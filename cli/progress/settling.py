@@ -9,6 +9,7 @@ from proto import control_pb2, objects_pb2
 ANSWERING_S = 1.0  # its ports answer
 RUNNING_S = 3.0  # all that is known is that it runs
 FAILED_BEFORE_S = 5.0  # this is not its first try
+STABLE_S = 60.0  # until a task that was restarted during the wait is called ready, unless all is done sooner
 
 
 class Settling:
@@ -18,6 +19,8 @@ class Settling:
         self._services = services
         self._settle_s = settle_s
         self._ready_since_s: dict[str, float] = {}  # by task id
+        self._began_s: float | None = None
+        self._stable_at_s: dict[str, float] = {}  # by service
 
     def settled_at_s(self, reply: control_pb2.ListTasksReply, now_s: float) -> float:
         """When all that is ready has settled, if nothing changes until then. To be asked at every listing."""
@@ -29,7 +32,17 @@ class Settling:
             and task.desired != objects_pb2.DESIRED_STATE_STOPPED
         ]
         self._ready_since_s = {task.meta.id: self._ready_since_s.get(task.meta.id, now_s) for task in ready}
+        self._began_s = now_s if self._began_s is None else self._began_s
+        self._stable_at_s = {}
+        for task in ready:
+            since_s = self._ready_since_s[task.meta.id]
+            needed_s = STABLE_S if task.attempt and since_s > self._began_s else self._needed_s(task)
+            self._stable_at_s[task.service] = max(self._stable_at_s.get(task.service, since_s), since_s + needed_s)
         return max((self._ready_since_s[task.meta.id] + self._needed_s(task) for task in ready), default=now_s)
+
+    def unstable(self, now_s: float) -> set[str]:
+        """Returns the services of the last listing whose tasks have not been ready long enough to be called so."""
+        return {name for name, at_s in self._stable_at_s.items() if at_s > now_s}
 
     def _needed_s(self, task: objects_pb2.Task) -> float:
         if self._settle_s is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cli.printing import jobs as job_lines
 from cli.printing import words
@@ -49,12 +49,16 @@ def ended(task: objects_pb2.Task) -> bool:
 
 
 def deploy_progress(
-    reply: control_pb2.ListTasksReply, changed: Container[str] = (), earlier: Container[str] = ()
+    reply: control_pb2.ListTasksReply,
+    changed: Container[str] = (),
+    earlier: Container[str] = (),
+    unstable: Container[str] = (),
 ) -> Progress:
     """Done when every service has its wanted tasks of its own generation ready, or completed where they are
     not restarted, and no other task of it runs, and its rollout says so too. The listing must hold ended tasks too.
     `changed`: names of services of which a rollback is not what was asked for. `earlier`: ids of tasks whose
-    predecessors had failed before the wait began; each gets its try."""
+    predecessors had failed before the wait began; each gets its try. `unstable`: names of services that are not done
+    yet, even if their tasks are ready."""
     by_service: dict[str, list[objects_pb2.Task]] = {}
     for task in reply.tasks:
         by_service.setdefault(task.service_id, []).append(task)
@@ -62,10 +66,11 @@ def deploy_progress(
     lines = []
     for each in services:
         tasks = by_service.get(each.meta.id, [])
-        line, kept = _service_line(each, tasks, earlier), _kept_slots(each, tasks)
+        stable = each.meta.name not in unstable or job_lines.is_job(each)
+        line, kept = _service_line(each, tasks, earlier, stable), _kept_slots(each, tasks)
         if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
             line = with_rollout(line, each, each.meta.name in changed)
-        lines.append(line)
+        lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
     return Progress(tuple(lines))
 
 
@@ -94,7 +99,9 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
     return line
 
 
-def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], earlier: Container[str]) -> Line:
+def _service_line(
+    service: objects_pb2.Service, tasks: list[objects_pb2.Task], earlier: Container[str], stable: bool
+) -> Line:
     if service.removing:
         left = sum(not ended(task) for task in tasks)
         return Line(service.meta.name, "going", f"removing, {words.plural(left, 'task')} left")
@@ -114,7 +121,7 @@ def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], e
         if known is None or _rank(task) > _rank(known):
             newest[task.slot] = task
     current = {task.meta.id for task in newest.values()}
-    old = sum(not ended(task) and task.meta.id not in current for task in tasks)
+    old = [task for task in tasks if not ended(task) and task.meta.id not in current]
     unhealthy = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
     marks = Counter(
         _slot_mark(task, task.attempt + 1 if task.meta.id in earlier else tries_max(service, task.slot in unhealthy))
@@ -122,9 +129,13 @@ def _service_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], e
     )
     ready = marks["ready"] + marks["completed"]
     reasons = _reasons(newest.values())
-    text = f"{ready}/{wanted} {'completed' if marks['completed'] and not marks['ready'] else 'ready'}"
-    if old:
-        text += f", {words.plural(old, 'older task')} still running"
+    state = "completed" if marks["completed"] and not marks["ready"] else "ready"
+    if not stable and marks["ready"] == wanted:
+        state = "started, not stable yet"
+    if serving := sum(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in old):
+        text = f"{words.plural(serving, 'older task')} serving, {ready}/{wanted} new {state}"
+    else:
+        text = f"{ready}/{wanted} {state}" + (f", {words.plural(len(old), 'older task')} still running" if old else "")
     if kept:
         text += f"; {len(kept)} more cut off, to follow on their return"
     if ready == wanted and not old:
@@ -229,7 +240,8 @@ def reason(task: objects_pb2.Task) -> str:
         text += ", out of memory"
     if status.message:
         text = status.message if status.message.startswith(f"{text}; ") else f"{text}: {status.message}"
-    if task.attempt:
+    says_count = status.state == objects_pb2.TASK_STATE_PENDING and task.not_before_unix_ms and status.message
+    if task.attempt and not says_count:
         text += f" (after {task.attempt} failures in a row)" if task.attempt > 1 else " (restarted)"
     return text
 

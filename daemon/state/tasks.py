@@ -171,16 +171,14 @@ def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Res
     if task.status.end_unseen or task.status.fenced_volume_id:
         # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
-        waits = f"waits {duration_text(delay_ms)} before the next try: {end_reason(task)}"
+        waits = f"waits {duration_text(delay_ms)} to restart: {end_reason(task)}"
         return Restart(now_unix_ms + delay_ms, task.attempt, waits)
     if policy.max_attempts and attempt > policy.max_attempts:
         return None
     delay_ms = backoff_ms(policy.delay_ms or DELAY_MS_DEFAULT, attempt)
-    return Restart(
-        now_unix_ms + delay_ms,
-        attempt,
-        f"waits {duration_text(delay_ms)} before the next try, number {attempt} in a row: {end_reason(task)}",
-    )
+    count = f" after {attempt} {'short runs' if succeeded(task) else 'failures'} in a row" if attempt > 1 else ""
+    waits = f"waits {duration_text(delay_ms)} to restart{count}: {end_reason(task)}"
+    return Restart(now_unix_ms + delay_ms, attempt, waits)
 
 
 def next_job_retry(task: objects.Task, now_unix_ms: int) -> Restart | None:

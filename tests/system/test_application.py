@@ -182,7 +182,7 @@ services:
 
         def waits_and_says_why() -> bool:  # for a moment only: then it runs again
             shown = cluster.fairway("ps", f"{name}/web").stdout
-            return re.search(r"number ([2-9]|\d\d) in a row", shown) is not None and "exit code 3" in shown
+            return re.search(r"after ([2-9]|\d\d) failures in a row", shown) is not None and "exit code 3" in shown
 
         cluster.wait(waits_and_says_why, "it waits longer")
         cluster.wait(lambda: "failed (4)" in cluster.fairway("ps", f"{name}/once").stdout, "one run was all")

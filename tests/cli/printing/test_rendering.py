@@ -15,6 +15,11 @@ from proto import objects_pb2
 from tests.cli.listings import EXITED, FAILED, LOST, PENDING, listing, never_restarted, service, task
 
 
+def wanted(made: objects_pb2.Task) -> objects_pb2.Task:
+    made.desired = objects_pb2.DESIRED_STATE_RUNNING
+    return made
+
+
 @pytest.mark.parametrize(
     ("tasks", "mark", "text"),
     [
@@ -25,6 +30,11 @@ from tests.cli.listings import EXITED, FAILED, LOST, PENDING, listing, never_res
             [task("web", 1, ready=True), task("web", 2, ready=True), task("web", 1, generation=0)],
             "going",
             "2/2 ready, 1 older task still running",
+        ),
+        (
+            [wanted(task("web", n, ready=True, generation=0)) for n in (1, 2)],
+            "going",
+            "2 older tasks serving, 0/2 new ready",
         ),
         ([task("web", 1, ready=True), task("web", 2, ready=True), task("web", 3)], "going", None),
         ([task("web", 1, ready=True), task("web", 2, ready=True), task("web", 1, LOST)], "done", "2/2 ready"),

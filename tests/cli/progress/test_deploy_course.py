@@ -44,7 +44,7 @@ def ran(made: objects_pb2.Task) -> objects_pb2.Task:
 def test_a_program_that_crashes_again_and_again_is_no_success(deploy: Callable[..., Ended]) -> None:
     crashed = ran(task("web", 1, FAILED, message="exit code 1"))
     crashed.desired = objects_pb2.DESIRED_STATE_STOPPED
-    following = task("web", 1, PENDING, message="waits 2s before the next try, number 3 in a row: exit code 1")
+    following = task("web", 1, PENDING, message="waits 2 s to restart after 3 failures in a row: exit code 1")
     following.attempt = TRIES_MAX
     ended = deploy(
         listing([service("web", 1)], [task("web", 1, ready=True)]),

@@ -92,6 +92,7 @@ def test_a_drain_names_what_goes_down_and_waits_until_it_is_back(make):
     (task,) = cluster.serving("shop/db")
     assert "shop/db is down until its task has started elsewhere" in drained.stderr
     assert f"shop/db: ready on {cluster.host_of(task).name}" in drained.stdout
+    assert "shop/db: has left host-" in drained.stdout and "gone" not in drained.stdout
 
 
 def test_a_repeated_drain_still_waits_for_the_task_that_has_moved(make):

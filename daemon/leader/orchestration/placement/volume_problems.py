@@ -22,7 +22,7 @@ from proto.objects_pb2 import Node, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from proto.storage_pb2 import Claim, VolumeProblem
 from raft.store import Store
-from spec.volumes.storage import DEFAULT_POOL, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
+from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
 from spec.words import bytes_text, duration_text
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
@@ -123,10 +123,11 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if home is None or claims.is_lost(volume):
         return
     if volume.full:
+        overhead = ", which include snapshots and the file system's overhead" * (driver_of(volume.storage) == IMAGE)
         yield VolumeProblem(
             kind="full",
             level=ERROR,
-            message=f"no space left in its {bytes_text(volume.size_bytes)}",
+            message=f"no space left in its {bytes_text(volume.size_bytes)}{overhead}",
             advice=f"delete files or snapshots, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
         )
     elif driver_of(volume.storage) == LOCAL and not volume.driver_options:
