@@ -1,4 +1,4 @@
-"""Real servers that receive the alerts of a lab."""
+"""Real servers that receive the alerts and logs of a lab."""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ from tests.daemon.monitoring.webhooks import servers
 from tests.system.cluster import Cluster
 
 Heard = Callable[[str], list[str]]
+
+SYSLOG_RECEIVER = """
+import socket, sys
+channel = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+channel.bind("/run/test-of-logging")
+while True:
+    sys.stdout.buffer.write(channel.recv(65536) + b"\\n")
+    sys.stdout.flush()
+"""
 
 
 @contextlib.contextmanager

@@ -232,3 +232,16 @@ def test_writes_to_the_layer_and_to_deleted_files_are_found(one_disk: Cluster) -
         one_disk.fairway("exec", "notes/db", "--", "sh", "-c", script, ok=False)
         one_disk.wait(lambda words=words: words in one_disk.tasks("notes/db")[0]["status"]["message"], words)
         one_disk.fairway("restart", "notes/db")
+
+
+@pytest.mark.release
+def test_the_receiver_hears_of_a_command_that_fills_a_very_small_disk(tmp_path: Path) -> None:
+    with make_lab(1, disk_bytes=200 << 20) as lab:
+        cluster = Cluster(lab, tmp_path)
+        cluster.load_image("busybox")
+        cluster.deploy(NOTES)
+        with receivers(cluster, tmp_path) as heard:
+            cluster.fairway("exec", "notes/db", "--", "sh", "-c", "cat /dev/zero > /data/big", ok=False)
+            cluster.wait(lambda: bool(alerts(heard)), "the operator hears of it")
+            assert "notes/db.1" in alerts(heard)[0] and "was filling the disk of host-1" in alerts(heard)[0]
+            assert "was filling the disk" in cluster.fairway("ps").stdout

@@ -11,6 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.system.cluster import Cluster, run_in_task
+from tests.system.receivers import SYSLOG_RECEIVER
 
 pytestmark = pytest.mark.lab
 
@@ -37,14 +38,6 @@ services:
     init: false
     logging: {options: {rate-lines: 100}}
     deploy: {restart_policy: {condition: none}}
-"""
-RECEIVER = """
-import socket, sys
-channel = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-channel.bind("/run/test-of-logging")
-while True:
-    sys.stdout.buffer.write(channel.recv(65536) + b"\\n")
-    sys.stdout.flush()
 """
 
 
@@ -78,7 +71,7 @@ def test_lines_are_filtered_bounded_and_reach_a_receiver_though_the_daemon_was_k
     )
     path = cluster.folder / "received"
     with path.open("w") as file:
-        receiver = cluster.lab.popen("host-2", [sys.executable, "-c", RECEIVER], stdout=file, process_group=0)
+        receiver = cluster.lab.popen("host-2", [sys.executable, "-c", SYSLOG_RECEIVER], stdout=file, process_group=0)
     try:
         cluster.wait(lambda: path.read_text().endswith(" 300\n"), "the last line is received")
         texts: list[str] = []
