@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -222,3 +223,35 @@ def test_a_schedule_waits_after_its_job_was_stopped(single: Cluster) -> None:
     assert single.service("fill/s").run_count == 1
     single.fairway("trigger", "-d", "fill/s")
     assert single.service("fill/s").run_count == 2
+
+
+def test_an_outage_that_could_not_be_reported_is_reported_when_it_is_over(
+    single: Cluster, receivers: Receivers
+) -> None:
+    create(single, "chat")
+    deploy(single, "shop")
+    host = single.hosts[0]
+    fill_from_outside(host)
+    host.raft.disk.full = True  # the reserve is used up too
+    single.sleep(240)
+    assert host.raft.status().disk_full and not receivers.titles("chat")
+    host.disk_meter.add(host.folder / "elsewhere", -50 * GIB)
+    host.raft.disk.full = False
+    single.wait(lambda: receivers.titles("chat"), "the outage is reported", 90)
+    assert re.search(r"without a leader for about [34] min", receivers.bodies["chat"][0]["text"])
+    single.sleep(720)
+    assert receivers.titles("chat") == ["[WARNING] disk-was-full host-1", "[RESOLVED] disk-was-full host-1"]
+
+
+def test_a_voter_that_the_others_report_does_not_report_itself_again(cluster: Cluster, receivers: Receivers) -> None:
+    create(cluster, "chat")
+    host = cluster.followers()[0]
+    fill_from_outside(host)
+    host.raft.disk.full = True
+    cluster.sleep(240)
+    assert host.raft.status().disk_full
+    host.disk_meter.add(host.folder / "elsewhere", -50 * GIB)
+    host.raft.disk.full = False
+    cluster.sleep(120)
+    heard = str(receivers.bodies["chat"])
+    assert "disk-filling" in heard and "disk-was-full" not in heard

@@ -11,6 +11,7 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.agent.usage.samples import UsageSample
+from daemon.monitoring.alerts.disk_outage import DiskOutage
 from daemon.monitoring.alerts.local_symptoms import RuleInputs, symptoms_of
 from daemon.monitoring.alerts.log_shipping import shipping_symptoms
 from daemon.monitoring.alerts.log_watch import LogWatch
@@ -49,6 +50,7 @@ class AlertAgent:
         self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
         self._polled: dict[str, Any] = {}  # fields of HostFacts
         self._poll_count = 0
+        self._outage = DiskOutage()
 
     async def run(self) -> None:
         """Polls, until cancelled, for the facts that take I/O and are in no sample."""
@@ -66,7 +68,10 @@ class AlertAgent:
 
     def on_sample(self, sample: UsageSample) -> None:
         """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
-        others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms()]
+        if (member := self._subject.member) is not None:
+            stopped = member.status().disk_full
+            self._outage.note(sample.monotonic_s, stopped_for_space=stopped, has_leader=self._subject.connected())
+        others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms(), *self._outage.symptoms()]
         if (logs := self._subject.runtime.logs) is not None:
             others += shipping_symptoms(logs.shipping, self._subject.view)
         if sample.host_rates is not None:

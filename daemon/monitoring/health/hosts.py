@@ -51,6 +51,8 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
     for _, symptom in context.symptoms.get(node_id, ()):
         if symptom.alert in ALERT_BY_CHECK.values():
             yield from_symptom(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
+        elif symptom.alert == names.DISK_WAS_FULL:
+            yield from_symptom(node, symptom, name)
 
 
 def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
