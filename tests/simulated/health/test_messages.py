@@ -62,6 +62,43 @@ def test_crashes_that_are_minutes_apart_are_a_restart_loop(make, receivers):
     assert receivers.titles("chat") == ["[WARNING] restart-loop shop/api"]
 
 
+def test_long_outages_of_a_host_that_keep_coming_are_not_a_message_each(make, receivers):
+    cluster = make(workers=1)
+    for _ in range(8):
+        cluster["host-2"].cut_power()
+        cluster.sleep(60)
+        cluster["host-2"].power_on()
+        cluster.sleep(60)
+    fired, resolved = "[CRITICAL] host-down host-2", "[RESOLVED] host-down host-2"
+    assert receivers.titles("chat") == [fired, resolved, fired]  # only its return shows that it keeps coming back
+    Watch(cluster).all_resolve()
+
+
+def test_a_task_that_runs_out_of_memory_every_twelve_minutes_is_not_a_message_each(make, receivers):
+    cluster = make()
+    cluster.deploy(app(api=runs("sleep 720; tail /dev/zero", mem_limit="64m")))
+    cluster.sleep(5 * 720 + 120)
+    fired, resolved, *later = receivers.titles("chat")
+    assert fired.endswith("] oom-kill shop/api") and resolved == "[RESOLVED] oom-kill shop/api"
+    # The second alert stays. It becomes critical if the leader looks while the task is restarting.
+    warning, critical = "[WARNING] oom-kill shop/api", "[CRITICAL] oom-kill shop/api"
+    assert later in ([warning], [critical], [warning, critical])
+
+
+def test_an_alert_names_the_task_that_fails_now(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(app(api=runs("sleep infinity", scale=2)))
+    for slot in (1, 2):
+        for _ in range(3):
+            cluster.container(next(each for each in cluster.serving("shop/api") if each.slot == slot)).kill(slot)
+            cluster.sleep(20)
+        cluster.sleep(40)
+        alert = watch.fires("restart-loop")
+        assert alert.task == f"api.{slot}" and alert.reason.endswith(f"exit code {slot}")
+    assert watch.news == [("restart-loop", "shop/api")]
+
+
 def test_the_majority_alert_names_the_voter_that_is_missing_now(make):
     cluster = make(hosts=3)
     watch, (first, second) = Watch(cluster), cluster.followers()
