@@ -55,7 +55,8 @@ def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None
     if known.problems:
         return _state(max(each.state for each in known.problems))
     spec = view.service.spec
-    return "stopped" if spec.kind == objects_pb2.SERVICE_KIND_REPLICATED and not spec.replicas else "healthy"
+    wanted = {objects_pb2.SERVICE_KIND_REPLICATED: spec.replicas, objects_pb2.SERVICE_KIND_GLOBAL: view.running}
+    return "healthy" if wanted.get(spec.kind, True) else "stopped"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:

@@ -13,6 +13,8 @@ from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
+from daemon.state import constraints
+from daemon.state.constraints import misfit
 from daemon.state.dependencies import waits_for
 from daemon.state.routes import has_routes
 from daemon.state.services import volume_of
@@ -42,6 +44,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     if service.spec.job.once:
         return
     found = list(_of_tasks(health, context))
+    found += _of_absent_hosts(health, context)
     found += _of_paths(health, context)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
@@ -98,6 +101,26 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
         yield Problem(names.JOB_FAILED, service, excused=True)
+
+
+def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+    """Reports a global service whose hosts are all away. It wants no task then, so none is missing."""
+    service = health.service
+    if service.spec.kind != objects.SERVICE_KIND_GLOBAL or any(map(wanted, health.tasks)):
+        return
+    needed = constraints.parse_all(service.spec.constraints)
+    away = filter(None, map(context.node, context.away))
+    if hosts := [node for node in away if misfit(needed, service.meta.tenant, node) is None]:
+        ids, named = [node.meta.id for node in hosts], names_text(sorted(node.meta.name for node in hosts), "hosts")
+        yield Problem(
+            names.BELOW_REPLICAS,
+            service,
+            f"it has no task, since it may run only on hosts that are down or out of service: {named}",
+            "bring one of them back, or change the service's constraints",
+            critical=True,
+            excused=context.any_planned(ids),
+            causes=host_causes(ids),
+        )
 
 
 def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:

@@ -7,7 +7,7 @@ from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTE
 from daemon.node.host.facts import Disk
 from tests.simulated.access.accounts import create_token, with_token
 from tests.simulated.alerts import Watch
-from tests.simulated.health.apps import NOWHERE, app, rules, runs
+from tests.simulated.health.apps import NOWHERE, app, pinned_to, rules, runs
 
 
 def test_a_host_that_no_packet_reaches_is_named_alone(make):
@@ -146,3 +146,16 @@ def test_a_port_at_an_address_that_no_host_has(make):
     assert "198.51.100.7" in watch.fires("address-failing", "shop/web").reason
     cluster.deploy(app(web={}))
     watch.all_resolve()
+
+
+def test_a_global_service_whose_only_host_is_lost(make):
+    cluster = make(workers=1)
+    agent = pinned_to("host-2")
+    agent["deploy"]["mode"] = "global"
+    cluster.deploy(app(web={}, agent=agent))
+    cluster["host-2"].cut_power()
+    assert Watch(cluster).fires("below-replicas", "shop/agent").explained_by
+    assert cluster.json("show", "shop/agent")["state"] == "down"
+    cluster.fairway("node", "rm", "--force", "host-2")
+    cluster.sleep(5)
+    assert cluster.json("show", "shop/agent")["state"] == "stopped"
