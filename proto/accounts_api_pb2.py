@@ -26,7 +26,7 @@ from proto import accounts_pb2 as proto_dot_accounts__pb2
 from proto import oidc_pb2 as proto_dot_oidc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18proto/accounts_api.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x10proto/oidc.proto\"A\n\x0cVoterAddress\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x02 \x01(\r\x12\x11\n\tjoin_port\x18\x03 \x01(\r\"\xb7\x01\n\x06Ticket\x12+\n\taddresses\x18\x01 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x11\n\tca_sha256\x18\x02 \x01(\x0c\x12\x12\n\naccount_id\x18\x03 \x01(\t\x12\x0e\n\x06secret\x18\x04 \x01(\x0c\x12\x0f\n\x06region\x18\xbe\x01 \x01(\t\x12\x13\n\ncluster_id\x18\xbf\x01 \x01(\t\x12#\n\x04oidc\x18\xe6\x01 \x01(\x0b\x32\x14.fairway.v1.OidcLink\"\xca\x01\n\x14\x43reateAccountRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x04kind\x18\x02 \x01(\x0e\x32\x18.fairway.v1.Account.Kind\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\x10\n\x08valid_ms\x18\x04 \x01(\x03\x12\x1b\n\x13invitation_valid_ms\x18\x05 \x01(\x03\x12+\n\taddresses\x18\x06 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\"Z\n\x12\x43reateAccountReply\x12$\n\x07\x61\x63\x63ount\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Account\x12\x0c\n\x04text\x18\x02 \x01(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\"#\n\x13ListAccountsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"O\n\x11ListAccountsReply\x12%\n\x08\x61\x63\x63ounts\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Account\x12\x13\n\x0bnow_unix_ms\x18\x02 \x01(\x03\"T\n\x12\x43hangeGrantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12 \n\x05grant\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\x0e\n\x06remove\x18\x03 \x01(\x08\"4\n\x14RevokeAccountRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06remove\x18\x02 \x01(\x08\"F\n\x0c\x41\x63\x63ountReply\x12$\n\x07\x61\x63\x63ount\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Account\x12\x10\n\x08warnings\x18\x02 \x03(\t\"\x12\n\x10GetCallerRequest\"\x85\x01\n\x0eGetCallerReply\x12\r\n\x05\x61\x63tor\x18\x01 \x01(\t\x12!\n\x06grants\x18\x02 \x03(\x0b\x32\x11.fairway.v1.Grant\x12\x17\n\x0f\x65xpires_unix_ms\x18\x03 \x01(\x03\x12\x14\n\x0c\x63luster_name\x18\x04 \x01(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\t\"D\n\x12\x43heckAccessRequest\x12\x0e\n\x06\x61\x63tion\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x0e\n\x06object\x18\x03 \x01(\t\"A\n\x10\x43heckAccessReply\x12\x0f\n\x07\x61llowed\x18\x01 \x01(\x08\x12\x0c\n\x04verb\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\"G\n\x18ReturnRevocationsRequest\x12+\n\x0brevocations\x18\x01 \x03(\x0b\x32\x16.fairway.v1.Revocation\"\x18\n\x16ReturnRevocationsReply\"\xb2\x01\n\x0f\x45xchangeRequest\x12\x1f\n\x17\x63\x65rtificate_request_pem\x18\x01 \x01(\x0c\x12+\n\x07\x61\x63\x63ount\x18\x02 \x01(\x0b\x32\x18.fairway.v1.AccountProofH\x00\x12(\n\x04oidc\x18\xe6\x01 \x01(\x0b\x32\x17.fairway.v1.OidcRequestH\x00\x12\x1e\n\x13old_certificate_pem\x18\xc0\x02 \x01(\x0cH\x00\x42\x07\n\x05proof\"9\n\x0c\x41\x63\x63ountProof\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x15\n\rmasked_secret\x18\x02 \x01(\x0c\"\x83\x01\n\rExchangeReply\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\t\x12\x11\n\ttry_again\x18\x03 \x01(\x08\x12*\n\ncredential\x18\x04 \x01(\x0b\x32\x16.fairway.v1.Credential\x12\x16\n\roidc_envelope\x18\xe6\x01 \x01(\x0c\"\xc0\x01\n\nCredential\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x02 \x01(\x0c\x12\x10\n\x08valid_ms\x18\x03 \x01(\x03\x12(\n\x06voters\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12*\n\x06\x63\x61ller\x18\x05 \x01(\x0b\x32\x1a.fairway.v1.GetCallerReply\x12\x15\n\rexpiry_notice\x18\x06 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18proto/accounts_api.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x10proto/oidc.proto\"A\n\x0cVoterAddress\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x02 \x01(\r\x12\x11\n\tjoin_port\x18\x03 \x01(\r\"\xb7\x01\n\x06Ticket\x12+\n\taddresses\x18\x01 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x11\n\tca_sha256\x18\x02 \x01(\x0c\x12\x12\n\naccount_id\x18\x03 \x01(\t\x12\x0e\n\x06secret\x18\x04 \x01(\x0c\x12\x0f\n\x06region\x18\xbe\x01 \x01(\t\x12\x13\n\ncluster_id\x18\xbf\x01 \x01(\t\x12#\n\x04oidc\x18\xe6\x01 \x01(\x0b\x32\x14.fairway.v1.OidcLink\"\xca\x01\n\x14\x43reateAccountRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x04kind\x18\x02 \x01(\x0e\x32\x18.fairway.v1.Account.Kind\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\x10\n\x08valid_ms\x18\x04 \x01(\x03\x12\x1b\n\x13invitation_valid_ms\x18\x05 \x01(\x03\x12+\n\taddresses\x18\x06 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\"Z\n\x12\x43reateAccountReply\x12$\n\x07\x61\x63\x63ount\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Account\x12\x0c\n\x04text\x18\x02 \x01(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\"\x86\x01\n\x11RenewTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\x08valid_ms\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x12\n\noverlap_ms\x18\x03 \x01(\x03\x12+\n\taddresses\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VoterAddressB\x0b\n\t_valid_ms\"u\n\x0fRenewTokenReply\x12$\n\x07\x61\x63\x63ount\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Account\x12\x0c\n\x04text\x18\x02 \x01(\t\x12\x1c\n\x14overlap_ends_unix_ms\x18\x03 \x01(\x03\x12\x10\n\x08warnings\x18\x04 \x03(\t\"#\n\x13ListAccountsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"O\n\x11ListAccountsReply\x12%\n\x08\x61\x63\x63ounts\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Account\x12\x13\n\x0bnow_unix_ms\x18\x02 \x01(\x03\"T\n\x12\x43hangeGrantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12 \n\x05grant\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\x0e\n\x06remove\x18\x03 \x01(\x08\"4\n\x14RevokeAccountRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06remove\x18\x02 \x01(\x08\"F\n\x0c\x41\x63\x63ountReply\x12$\n\x07\x61\x63\x63ount\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Account\x12\x10\n\x08warnings\x18\x02 \x03(\t\"\x12\n\x10GetCallerRequest\"\x85\x01\n\x0eGetCallerReply\x12\r\n\x05\x61\x63tor\x18\x01 \x01(\t\x12!\n\x06grants\x18\x02 \x03(\x0b\x32\x11.fairway.v1.Grant\x12\x17\n\x0f\x65xpires_unix_ms\x18\x03 \x01(\x03\x12\x14\n\x0c\x63luster_name\x18\x04 \x01(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\t\"D\n\x12\x43heckAccessRequest\x12\x0e\n\x06\x61\x63tion\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x0e\n\x06object\x18\x03 \x01(\t\"A\n\x10\x43heckAccessReply\x12\x0f\n\x07\x61llowed\x18\x01 \x01(\x08\x12\x0c\n\x04verb\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\"G\n\x18ReturnRevocationsRequest\x12+\n\x0brevocations\x18\x01 \x03(\x0b\x32\x16.fairway.v1.Revocation\"\x18\n\x16ReturnRevocationsReply\"\xb2\x01\n\x0f\x45xchangeRequest\x12\x1f\n\x17\x63\x65rtificate_request_pem\x18\x01 \x01(\x0c\x12+\n\x07\x61\x63\x63ount\x18\x02 \x01(\x0b\x32\x18.fairway.v1.AccountProofH\x00\x12(\n\x04oidc\x18\xe6\x01 \x01(\x0b\x32\x17.fairway.v1.OidcRequestH\x00\x12\x1e\n\x13old_certificate_pem\x18\xc0\x02 \x01(\x0cH\x00\x42\x07\n\x05proof\"9\n\x0c\x41\x63\x63ountProof\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x15\n\rmasked_secret\x18\x02 \x01(\x0c\"\x83\x01\n\rExchangeReply\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\t\x12\x11\n\ttry_again\x18\x03 \x01(\x08\x12*\n\ncredential\x18\x04 \x01(\x0b\x32\x16.fairway.v1.Credential\x12\x16\n\roidc_envelope\x18\xe6\x01 \x01(\x0c\"\xc0\x01\n\nCredential\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x02 \x01(\x0c\x12\x10\n\x08valid_ms\x18\x03 \x01(\x03\x12(\n\x06voters\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12*\n\x06\x63\x61ller\x18\x05 \x01(\x0b\x32\x1a.fairway.v1.GetCallerReply\x12\x15\n\rexpiry_notice\x18\x06 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,34 +41,38 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CREATEACCOUNTREQUEST']._serialized_end=536
   _globals['_CREATEACCOUNTREPLY']._serialized_start=538
   _globals['_CREATEACCOUNTREPLY']._serialized_end=628
-  _globals['_LISTACCOUNTSREQUEST']._serialized_start=630
-  _globals['_LISTACCOUNTSREQUEST']._serialized_end=665
-  _globals['_LISTACCOUNTSREPLY']._serialized_start=667
-  _globals['_LISTACCOUNTSREPLY']._serialized_end=746
-  _globals['_CHANGEGRANTREQUEST']._serialized_start=748
-  _globals['_CHANGEGRANTREQUEST']._serialized_end=832
-  _globals['_REVOKEACCOUNTREQUEST']._serialized_start=834
-  _globals['_REVOKEACCOUNTREQUEST']._serialized_end=886
-  _globals['_ACCOUNTREPLY']._serialized_start=888
-  _globals['_ACCOUNTREPLY']._serialized_end=958
-  _globals['_GETCALLERREQUEST']._serialized_start=960
-  _globals['_GETCALLERREQUEST']._serialized_end=978
-  _globals['_GETCALLERREPLY']._serialized_start=981
-  _globals['_GETCALLERREPLY']._serialized_end=1114
-  _globals['_CHECKACCESSREQUEST']._serialized_start=1116
-  _globals['_CHECKACCESSREQUEST']._serialized_end=1184
-  _globals['_CHECKACCESSREPLY']._serialized_start=1186
-  _globals['_CHECKACCESSREPLY']._serialized_end=1251
-  _globals['_RETURNREVOCATIONSREQUEST']._serialized_start=1253
-  _globals['_RETURNREVOCATIONSREQUEST']._serialized_end=1324
-  _globals['_RETURNREVOCATIONSREPLY']._serialized_start=1326
-  _globals['_RETURNREVOCATIONSREPLY']._serialized_end=1350
-  _globals['_EXCHANGEREQUEST']._serialized_start=1353
-  _globals['_EXCHANGEREQUEST']._serialized_end=1531
-  _globals['_ACCOUNTPROOF']._serialized_start=1533
-  _globals['_ACCOUNTPROOF']._serialized_end=1590
-  _globals['_EXCHANGEREPLY']._serialized_start=1593
-  _globals['_EXCHANGEREPLY']._serialized_end=1724
-  _globals['_CREDENTIAL']._serialized_start=1727
-  _globals['_CREDENTIAL']._serialized_end=1919
+  _globals['_RENEWTOKENREQUEST']._serialized_start=631
+  _globals['_RENEWTOKENREQUEST']._serialized_end=765
+  _globals['_RENEWTOKENREPLY']._serialized_start=767
+  _globals['_RENEWTOKENREPLY']._serialized_end=884
+  _globals['_LISTACCOUNTSREQUEST']._serialized_start=886
+  _globals['_LISTACCOUNTSREQUEST']._serialized_end=921
+  _globals['_LISTACCOUNTSREPLY']._serialized_start=923
+  _globals['_LISTACCOUNTSREPLY']._serialized_end=1002
+  _globals['_CHANGEGRANTREQUEST']._serialized_start=1004
+  _globals['_CHANGEGRANTREQUEST']._serialized_end=1088
+  _globals['_REVOKEACCOUNTREQUEST']._serialized_start=1090
+  _globals['_REVOKEACCOUNTREQUEST']._serialized_end=1142
+  _globals['_ACCOUNTREPLY']._serialized_start=1144
+  _globals['_ACCOUNTREPLY']._serialized_end=1214
+  _globals['_GETCALLERREQUEST']._serialized_start=1216
+  _globals['_GETCALLERREQUEST']._serialized_end=1234
+  _globals['_GETCALLERREPLY']._serialized_start=1237
+  _globals['_GETCALLERREPLY']._serialized_end=1370
+  _globals['_CHECKACCESSREQUEST']._serialized_start=1372
+  _globals['_CHECKACCESSREQUEST']._serialized_end=1440
+  _globals['_CHECKACCESSREPLY']._serialized_start=1442
+  _globals['_CHECKACCESSREPLY']._serialized_end=1507
+  _globals['_RETURNREVOCATIONSREQUEST']._serialized_start=1509
+  _globals['_RETURNREVOCATIONSREQUEST']._serialized_end=1580
+  _globals['_RETURNREVOCATIONSREPLY']._serialized_start=1582
+  _globals['_RETURNREVOCATIONSREPLY']._serialized_end=1606
+  _globals['_EXCHANGEREQUEST']._serialized_start=1609
+  _globals['_EXCHANGEREQUEST']._serialized_end=1787
+  _globals['_ACCOUNTPROOF']._serialized_start=1789
+  _globals['_ACCOUNTPROOF']._serialized_end=1846
+  _globals['_EXCHANGEREPLY']._serialized_start=1849
+  _globals['_EXCHANGEREPLY']._serialized_end=1980
+  _globals['_CREDENTIAL']._serialized_start=1983
+  _globals['_CREDENTIAL']._serialized_end=2175
 # @@protoc_insertion_point(module_scope)

@@ -159,6 +159,73 @@ class CreateAccountReply(_message.Message):
 Global___CreateAccountReply: _TypeAlias = CreateAccountReply  # noqa: Y015
 
 @_typing.final
+class RenewTokenRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    VALID_MS_FIELD_NUMBER: _builtins.int
+    OVERLAP_MS_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    valid_ms: _builtins.int
+    """from now; 0: it never expires; absent: as long as it was valid before"""
+    overlap_ms: _builtins.int
+    """for which its old secrets still work, at most; 0: they end at once"""
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___VoterAddress]:
+        """as in CreateAccountRequest"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        valid_ms: _builtins.int | None = ...,
+        overlap_ms: _builtins.int = ...,
+        addresses: _abc.Iterable[Global___VoterAddress] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_valid_ms", b"_valid_ms", "valid_ms", b"valid_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_valid_ms", b"_valid_ms", "addresses", b"addresses", "name", b"name", "overlap_ms", b"overlap_ms", "valid_ms", b"valid_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__valid_ms: _TypeAlias = _typing.Literal["valid_ms"]  # noqa: Y015
+    _WhichOneofArgType__valid_ms: _TypeAlias = _typing.Literal["_valid_ms", b"_valid_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__valid_ms) -> _WhichOneofReturnType__valid_ms | None: ...
+
+Global___RenewTokenRequest: _TypeAlias = RenewTokenRequest  # noqa: Y015
+
+@_typing.final
+class RenewTokenReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCOUNT_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    OVERLAP_ENDS_UNIX_MS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
+    """the new token; kept nowhere else"""
+    overlap_ends_unix_ms: _builtins.int
+    """when the last old secret stops working; 0: none works any more"""
+    @_builtins.property
+    def account(self) -> _accounts_pb2.Account: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        account: _accounts_pb2.Account | None = ...,
+        text: _builtins.str = ...,
+        overlap_ends_unix_ms: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "overlap_ends_unix_ms", b"overlap_ends_unix_ms", "text", b"text", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewTokenReply: _TypeAlias = RenewTokenReply  # noqa: Y015
+
+@_typing.final
 class ListAccountsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

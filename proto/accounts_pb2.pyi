@@ -131,6 +131,7 @@ class Account(_message.Message):
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
     RENEWED_KEYS_SHA256_FIELD_NUMBER: _builtins.int
+    OLD_SECRET_FIELD_NUMBER: _builtins.int
     kind: Global___Account.Kind.ValueType
     expires_unix_ms: _builtins.int
     """0: never"""
@@ -159,6 +160,10 @@ class Account(_message.Message):
     def renewed_keys_sha256(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """of a user or an operator: its latest keys, since a context may have copies"""
 
+    @_builtins.property
+    def old_secret(self) -> Global___OldSecret:
+        """of a token that was renewed; see daemon/access/token_renewal.py"""
+
     def __init__(
         self,
         *,
@@ -175,14 +180,39 @@ class Account(_message.Message):
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
         renewed_keys_sha256: _abc.Iterable[_builtins.bytes] | None = ...,
+        old_secret: Global___OldSecret | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc", "old_secret", b"old_secret"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "old_secret", b"old_secret", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Account: _TypeAlias = Account  # noqa: Y015
+
+@_typing.final
+class OldSecret(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SUCCESSOR_ID_FIELD_NUMBER: _builtins.int
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    successor_id: _builtins.str
+    """the account with the token's newest secret"""
+    expires_unix_ms: _builtins.int
+    """its end before the renewal, which a restored backup may bring back; 0: never"""
+    def __init__(
+        self,
+        *,
+        successor_id: _builtins.str = ...,
+        expires_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "successor_id", b"successor_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OldSecret: _TypeAlias = OldSecret  # noqa: Y015
 
 @_typing.final
 class Revocation(_message.Message):

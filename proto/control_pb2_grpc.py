@@ -30,6 +30,7 @@ from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
+from proto import promotion_pb2 as proto_dot_promotion__pb2
 from proto import regions_api_pb2 as proto_dot_regions__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
@@ -658,6 +659,11 @@ class ControlStub:
                 request_serializer=proto_dot_control__pb2.UpdateNodeRequest.SerializeToString,
                 response_deserializer=proto_dot_control__pb2.UpdateNodeReply.FromString,
                 _registered_method=True)
+        self.PromoteNode = channel.unary_unary(
+                '/fairway.v1.Control/PromoteNode',
+                request_serializer=proto_dot_promotion__pb2.PromoteNodeRequest.SerializeToString,
+                response_deserializer=proto_dot_promotion__pb2.PromoteNodeReply.FromString,
+                _registered_method=True)
         self.RemoveNode = channel.unary_unary(
                 '/fairway.v1.Control/RemoveNode',
                 request_serializer=proto_dot_control__pb2.RemoveNodeRequest.SerializeToString,
@@ -692,6 +698,11 @@ class ControlStub:
                 '/fairway.v1.Control/ChangeGrant',
                 request_serializer=proto_dot_accounts__api__pb2.ChangeGrantRequest.SerializeToString,
                 response_deserializer=proto_dot_accounts__api__pb2.AccountReply.FromString,
+                _registered_method=True)
+        self.RenewToken = channel.unary_unary(
+                '/fairway.v1.Control/RenewToken',
+                request_serializer=proto_dot_accounts__api__pb2.RenewTokenRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.RenewTokenReply.FromString,
                 _registered_method=True)
         self.RevokeAccount = channel.unary_unary(
                 '/fairway.v1.Control/RevokeAccount',
@@ -1372,6 +1383,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PromoteNode(self, request, context):
+        """Gives a worker the role voter, and says how far the host is. Harmless to repeat.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveNode(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1411,6 +1429,13 @@ class ControlServicer:
 
     def ChangeGrant(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenewToken(self, request, context):
+        """Gives a token a new secret with the same grants. The old one works until the overlap ends.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2250,6 +2275,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=proto_dot_control__pb2.UpdateNodeRequest.FromString,
                     response_serializer=proto_dot_control__pb2.UpdateNodeReply.SerializeToString,
             ),
+            'PromoteNode': grpc.unary_unary_rpc_method_handler(
+                    servicer.PromoteNode,
+                    request_deserializer=proto_dot_promotion__pb2.PromoteNodeRequest.FromString,
+                    response_serializer=proto_dot_promotion__pb2.PromoteNodeReply.SerializeToString,
+            ),
             'RemoveNode': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveNode,
                     request_deserializer=proto_dot_control__pb2.RemoveNodeRequest.FromString,
@@ -2284,6 +2314,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ChangeGrant,
                     request_deserializer=proto_dot_accounts__api__pb2.ChangeGrantRequest.FromString,
                     response_serializer=proto_dot_accounts__api__pb2.AccountReply.SerializeToString,
+            ),
+            'RenewToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewToken,
+                    request_deserializer=proto_dot_accounts__api__pb2.RenewTokenRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.RenewTokenReply.SerializeToString,
             ),
             'RevokeAccount': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeAccount,
@@ -3094,6 +3129,33 @@ class Control:
             _registered_method=True)
 
     @staticmethod
+    def PromoteNode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/PromoteNode',
+            proto_dot_promotion__pb2.PromoteNodeRequest.SerializeToString,
+            proto_dot_promotion__pb2.PromoteNodeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def RemoveNode(request,
             target,
             options=(),
@@ -3272,6 +3334,33 @@ class Control:
             '/fairway.v1.Control/ChangeGrant',
             proto_dot_accounts__api__pb2.ChangeGrantRequest.SerializeToString,
             proto_dot_accounts__api__pb2.AccountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RenewToken',
+            proto_dot_accounts__api__pb2.RenewTokenRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.RenewTokenReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -35,6 +35,7 @@ from proto import objects_pb2 as _objects_pb2
 from proto import oidc_api_pb2 as _oidc_api_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
+from proto import promotion_pb2 as _promotion_pb2
 from proto import regions_api_pb2 as _regions_api_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import rotation_pb2 as _rotation_pb2
@@ -378,6 +379,8 @@ class ControlStub:
     """by the voter that served Local.CreateContext"""
     ListNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]
+    PromoteNode: _grpc.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]
+    """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]
     CreateToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]
     ListTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]
@@ -386,6 +389,8 @@ class ControlStub:
     """People and tokens. CreateAccount gives the only copy of the invitation or token."""
     ListAccounts: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]
     ChangeGrant: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]
+    RenewToken: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.RenewTokenRequest, _accounts_api_pb2.RenewTokenReply]
+    """Gives a token a new secret with the same grants. The old one works until the overlap ends."""
     RevokeAccount: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]
     SetProvider: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.SetProviderRequest, _oidc_api_pb2.ProviderView]
     ListProviders: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.ListProvidersRequest, _oidc_api_pb2.ListProvidersReply]
@@ -567,6 +572,8 @@ class ControlAsyncStub(ControlStub):
     """by the voter that served Local.CreateContext"""
     ListNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]  # type: ignore[assignment]
+    PromoteNode: _aio.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]  # type: ignore[assignment]
+    """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]  # type: ignore[assignment]
     CreateToken: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]  # type: ignore[assignment]
     ListTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]  # type: ignore[assignment]
@@ -575,6 +582,8 @@ class ControlAsyncStub(ControlStub):
     """People and tokens. CreateAccount gives the only copy of the invitation or token."""
     ListAccounts: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]  # type: ignore[assignment]
     ChangeGrant: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
+    RenewToken: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.RenewTokenRequest, _accounts_api_pb2.RenewTokenReply]  # type: ignore[assignment]
+    """Gives a token a new secret with the same grants. The old one works until the overlap ends."""
     RevokeAccount: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
     SetProvider: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.SetProviderRequest, _oidc_api_pb2.ProviderView]  # type: ignore[assignment]
     ListProviders: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.ListProvidersRequest, _oidc_api_pb2.ListProvidersReply]  # type: ignore[assignment]
@@ -791,6 +800,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.UpdateNodeReply, _abc.Awaitable[_control_pb2.UpdateNodeReply]]: ...
 
     @_abc_1.abstractmethod
+    def PromoteNode(
+        self,
+        request: _promotion_pb2.PromoteNodeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_promotion_pb2.PromoteNodeReply, _abc.Awaitable[_promotion_pb2.PromoteNodeReply]]:
+        """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
+
+    @_abc_1.abstractmethod
     def RemoveNode(
         self,
         request: _control_pb2.RemoveNodeRequest,
@@ -839,6 +856,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _accounts_api_pb2.ChangeGrantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_accounts_api_pb2.AccountReply, _abc.Awaitable[_accounts_api_pb2.AccountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RenewToken(
+        self,
+        request: _accounts_api_pb2.RenewTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.RenewTokenReply, _abc.Awaitable[_accounts_api_pb2.RenewTokenReply]]:
+        """Gives a token a new secret with the same grants. The old one works until the overlap ends."""
 
     @_abc_1.abstractmethod
     def RevokeAccount(

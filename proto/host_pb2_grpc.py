@@ -18,6 +18,7 @@ from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import metrics_pb2 as proto_dot_metrics__pb2
+from proto import promotion_pb2 as proto_dot_promotion__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
@@ -72,6 +73,11 @@ class HostStub:
                 '/fairway.v1.Host/RenewCertificate',
                 request_serializer=proto_dot_host__pb2.RenewCertificateRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.RenewCertificateReply.FromString,
+                _registered_method=True)
+        self.ReadClusterKey = channel.unary_unary(
+                '/fairway.v1.Host/ReadClusterKey',
+                request_serializer=proto_dot_promotion__pb2.ReadClusterKeyRequest.SerializeToString,
+                response_deserializer=proto_dot_promotion__pb2.ReadClusterKeyReply.FromString,
                 _registered_method=True)
         self.CheckRotation = channel.unary_unary(
                 '/fairway.v1.Host/CheckRotation',
@@ -327,6 +333,13 @@ class HostServicer:
 
     def RenewCertificate(self, request, context):
         """Signs a new certificate for the key of the caller's current one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadClusterKey(self, request, context):
+        """To the leader, from a host that was promoted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -655,6 +668,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.RenewCertificate,
                     request_deserializer=proto_dot_host__pb2.RenewCertificateRequest.FromString,
                     response_serializer=proto_dot_host__pb2.RenewCertificateReply.SerializeToString,
+            ),
+            'ReadClusterKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadClusterKey,
+                    request_deserializer=proto_dot_promotion__pb2.ReadClusterKeyRequest.FromString,
+                    response_serializer=proto_dot_promotion__pb2.ReadClusterKeyReply.SerializeToString,
             ),
             'CheckRotation': grpc.unary_unary_rpc_method_handler(
                     servicer.CheckRotation,
@@ -990,6 +1008,33 @@ class Host:
             '/fairway.v1.Host/RenewCertificate',
             proto_dot_host__pb2.RenewCertificateRequest.SerializeToString,
             proto_dot_host__pb2.RenewCertificateReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadClusterKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadClusterKey',
+            proto_dot_promotion__pb2.ReadClusterKeyRequest.SerializeToString,
+            proto_dot_promotion__pb2.ReadClusterKeyReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -22,6 +22,7 @@ from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import metrics_pb2 as _metrics_pb2
+from proto import promotion_pb2 as _promotion_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import storage_pb2 as _storage_pb2
@@ -101,6 +102,8 @@ class HostStub:
     """The caller leads, and has another address now: the session with it goes on there."""
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]
     """Signs a new certificate for the key of the caller's current one."""
+    ReadClusterKey: _grpc.UnaryUnaryMultiCallable[_promotion_pb2.ReadClusterKeyRequest, _promotion_pb2.ReadClusterKeyReply]
+    """To the leader, from a host that was promoted."""
     CheckRotation: _grpc.UnaryUnaryMultiCallable[_rotation_pb2.CheckRotationRequest, _rotation_pb2.CheckRotationReply]
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _grpc.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]
@@ -192,6 +195,8 @@ class HostAsyncStub(HostStub):
     """The caller leads, and has another address now: the session with it goes on there."""
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]  # type: ignore[assignment]
     """Signs a new certificate for the key of the caller's current one."""
+    ReadClusterKey: _aio.UnaryUnaryMultiCallable[_promotion_pb2.ReadClusterKeyRequest, _promotion_pb2.ReadClusterKeyReply]  # type: ignore[assignment]
+    """To the leader, from a host that was promoted."""
     CheckRotation: _aio.UnaryUnaryMultiCallable[_rotation_pb2.CheckRotationRequest, _rotation_pb2.CheckRotationReply]  # type: ignore[assignment]
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _aio.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]  # type: ignore[assignment]
@@ -304,6 +309,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.RenewCertificateReply, _abc.Awaitable[_host_pb2.RenewCertificateReply]]:
         """Signs a new certificate for the key of the caller's current one."""
+
+    @_abc_1.abstractmethod
+    def ReadClusterKey(
+        self,
+        request: _promotion_pb2.ReadClusterKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_promotion_pb2.ReadClusterKeyReply, _abc.Awaitable[_promotion_pb2.ReadClusterKeyReply]]:
+        """To the leader, from a host that was promoted."""
 
     @_abc_1.abstractmethod
     def CheckRotation(

@@ -77,7 +77,7 @@ class _NodeRoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeRole.Val
     NODE_ROLE_VOTER: _NodeRole.ValueType  # 1
     """votes in Raft while there are fewer than five voters"""
     NODE_ROLE_WORKER: _NodeRole.ValueType  # 2
-    """never votes; only gets its assignments"""
+    """does not vote; only gets its assignments"""
 
 class NodeRole(_NodeRole, metaclass=_NodeRoleEnumTypeWrapper):
     """---- nodes ---------------------------------------------------------------------------------------"""
@@ -86,7 +86,7 @@ NODE_ROLE_UNSPECIFIED: NodeRole.ValueType  # 0
 NODE_ROLE_VOTER: NodeRole.ValueType  # 1
 """votes in Raft while there are fewer than five voters"""
 NODE_ROLE_WORKER: NodeRole.ValueType  # 2
-"""never votes; only gets its assignments"""
+"""does not vote; only gets its assignments"""
 Global___NodeRole: _TypeAlias = NodeRole  # noqa: Y015
 
 class _Availability:
@@ -136,6 +136,28 @@ NODE_STATE_DOWN: NodeState.ValueType  # 2
 NODE_STATE_SILENT: NodeState.ValueType  # 3
 """its kernel answers, its fairwayd does not: its tasks count as they did"""
 Global___NodeState: _TypeAlias = NodeState  # noqa: Y015
+
+class _BuildFeature:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _BuildFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BuildFeature.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    BUILD_FEATURE_UNSPECIFIED: _BuildFeature.ValueType  # 0
+    BUILD_FEATURE_PROMOTION: _BuildFeature.ValueType  # 1
+    """as a worker it can become a voter, and as the leader it sends the cluster key"""
+    BUILD_FEATURE_TOKEN_OVERLAP: _BuildFeature.ValueType  # 2
+    """it applies a change of a token to its old secrets too"""
+
+class BuildFeature(_BuildFeature, metaclass=_BuildFeatureEnumTypeWrapper):
+    """what only some hosts must know, so that it needs no feature level"""
+
+BUILD_FEATURE_UNSPECIFIED: BuildFeature.ValueType  # 0
+BUILD_FEATURE_PROMOTION: BuildFeature.ValueType  # 1
+"""as a worker it can become a voter, and as the leader it sends the cluster key"""
+BUILD_FEATURE_TOKEN_OVERLAP: BuildFeature.ValueType  # 2
+"""it applies a change of a token to its old secrets too"""
+Global___BuildFeature: _TypeAlias = BuildFeature  # noqa: Y015
 
 @_typing.final
 class Meta(_message.Message):
@@ -1043,6 +1065,7 @@ class NodeDescription(_message.Message):
     PERMISSIONS_FIELD_NUMBER: _builtins.int
     STORAGE_FIELD_NUMBER: _builtins.int
     METRICS_PORT_FIELD_NUMBER: _builtins.int
+    BUILD_FEATURES_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     operating_system: _builtins.str
     kernel: _builtins.str
@@ -1096,6 +1119,10 @@ class NodeDescription(_message.Message):
     def metrics_port(self) -> _metrics_pb2.MetricsPort:
         """absent: it serves none"""
 
+    @_builtins.property
+    def build_features(self) -> _containers.RepeatedScalarFieldContainer[Global___BuildFeature.ValueType]:
+        """of its fairwayd"""
+
     def __init__(
         self,
         *,
@@ -1119,10 +1146,11 @@ class NodeDescription(_message.Message):
         permissions: _permissions_pb2.HostPermissions | None = ...,
         storage: _storage_pb2.HostStorage | None = ...,
         metrics_port: _metrics_pb2.MetricsPort | None = ...,
+        build_features: _abc.Iterable[Global___BuildFeature.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["metrics_port", b"metrics_port", "permissions", b"permissions", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "metrics_port", b"metrics_port", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "build_features", b"build_features", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "metrics_port", b"metrics_port", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -92,6 +92,10 @@ from proto.nodes_pb2 import AVAILABILITY_CORDONED as AVAILABILITY_CORDONED
 from proto.nodes_pb2 import AVAILABILITY_DRAINING as AVAILABILITY_DRAINING
 from proto.nodes_pb2 import AVAILABILITY_UNSPECIFIED as AVAILABILITY_UNSPECIFIED
 from proto.nodes_pb2 import Availability as Availability
+from proto.nodes_pb2 import BUILD_FEATURE_PROMOTION as BUILD_FEATURE_PROMOTION
+from proto.nodes_pb2 import BUILD_FEATURE_TOKEN_OVERLAP as BUILD_FEATURE_TOKEN_OVERLAP
+from proto.nodes_pb2 import BUILD_FEATURE_UNSPECIFIED as BUILD_FEATURE_UNSPECIFIED
+from proto.nodes_pb2 import BuildFeature as BuildFeature
 from proto.nodes_pb2 import Cluster as Cluster
 from proto.nodes_pb2 import Cordon as Cordon
 from proto.nodes_pb2 import DaemonLife as DaemonLife

@@ -75,6 +75,25 @@ AUTH: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "auth token renew",
+        f"{_ACCOUNTS}renew_token",
+        "Give a token a new secret with the same grants. The old secret works until the overlap ends.",
+        ("fairway auth token renew ci -q", "fairway auth token renew ci --valid 30d --overlap 0"),
+        (
+            _NAME,
+            option("--valid", metavar="DURATION", help='lifetime from now, or "never" (default: as long as before)'),
+            option(
+                "--overlap",
+                metavar="DURATION",
+                default="1d",
+                help="how long the old secret still works; 0 ends it at once (default 1d)",
+            ),
+            ADDRESS,
+            flag("-q", "--quiet", help="print only the token"),
+            OUTPUT,
+        ),
+    ),
+    Command(
         "auth grant",
         f"{_GRANTS}grant",
         "Give an account a role. Replaces its role for the same tenant and app.",

@@ -163,6 +163,18 @@ CLUSTER: tuple[Command, ...] = (
         (NODE, OUTPUT),
     ),
     Command(
+        "node promote",
+        "cli.commands.promote:promote",
+        "Make a worker a host that may vote, and wait for it. It gets the cluster's key; its tasks keep running.",
+        ("fairway node promote host-4",),
+        (
+            NODE,
+            flag("-f", "--force", help="promote it even if tasks that may only run on workers must leave it"),
+            TIMEOUT,
+            OUTPUT,
+        ),
+    ),
+    Command(
         "node rm",
         "cli.commands.nodes:rm",
         "Remove a node from the cluster. Drain it first, or use --force if it is lost.",

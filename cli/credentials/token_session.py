@@ -69,7 +69,7 @@ class TokenSession:
             )
         is_first, self._answer = self._answer is None, self._exchange(ticket, patient)
         if is_first and (notice := self._answer.reply.credential.expiry_notice):
-            output.warn(f"{notice}; ask an admin for a new one")
+            output.warn(f"{notice}; ask an admin for the new secret from `fairway auth token renew`")
         self._answered_s = now_s
 
     def _exchange(self, ticket: Ticket, patient: bool) -> exchange.Answer:

@@ -80,13 +80,32 @@ def _unrecorded_operator(store: Store, name: str) -> Account:
     return account
 
 
+def old_secrets_of(store: Store, token: Account) -> list[Account]:
+    """Returns the accounts that hold the token's secrets from before its renewals (token_renewal.py)."""
+    if token.kind != Account.KIND_TOKEN:
+        return []
+    found = (each for each in store.table(Account) if each.old_secret.successor_id == token.meta.id)
+    return sorted(found, key=lambda each: each.meta.name)
+
+
+def require_newest_secret(account: Account) -> None:
+    if account.HasField("old_secret"):
+        raise Refused(
+            f"{actor_of(account)} is the old secret of a renewed token; name the token itself, as in `fairway auth ls`",
+            Kind.NOT_POSSIBLE,
+        )
+
+
 def new_account(name: str, kind: Account.Kind.ValueType, grants: Iterable[Grant], expires_unix_ms: int) -> Account:
     meta = objects.Meta(id=new_id(), name=name, format=1)
     return Account(meta=meta, kind=kind, grants=grants, expires_unix_ms=expires_unix_ms)
 
 
 def check_account_limit(store: Store, kind: Account.Kind.ValueType) -> None:
-    if sum(account.kind == kind for account in store.table(Account)) >= ACCOUNTS_PER_KIND_MAX:
+    if (
+        sum(each.kind == kind and not each.HasField("old_secret") for each in store.table(Account))
+        >= ACCOUNTS_PER_KIND_MAX
+    ):
         raise Refused(
             f"there are {ACCOUNTS_PER_KIND_MAX} accounts of this kind already; remove some with `fairway auth rm`",
             Kind.EXHAUSTED,
@@ -143,18 +162,22 @@ def plan_create(
     account = new_account(
         request.name, request.kind, [grant], request.valid_ms and draft.now_unix_ms + request.valid_ms
     )
-    secret = secrets.token_bytes(tickets.SECRET_BYTES)
-    account.secret_sha256, account.created_by = tickets.digest(secret), actor
     if request.kind == Account.KIND_USER:
         account.invitation_expires_unix_ms = draft.now_unix_ms + (
             request.invitation_valid_ms or INVITATION_VALID_MS_DEFAULT
         )
-    ticket = cluster_ticket(store, request.addresses)
-    ticket.account_id, ticket.secret = account.meta.id, secret
-    text = tickets.encode(tickets.INVITATION if request.kind == Account.KIND_USER else tickets.TOKEN, ticket)
+    text = issue_secret(store, account, actor, request.addresses)
     reply = api.CreateAccountReply(account=public(account), text=text, warnings=grant_warnings(store, grant))
     draft.create(account)
     return reply
+
+
+def issue_secret(store: Store, account: Account, actor: str, addresses: Iterable[api.VoterAddress]) -> str:
+    """Gives a new user or token its secret, and returns the text of the invitation or token."""
+    ticket = cluster_ticket(store, addresses)
+    ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
+    account.secret_sha256, account.created_by = tickets.digest(ticket.secret), actor
+    return tickets.encode(tickets.INVITATION if account.kind == Account.KIND_USER else tickets.TOKEN, ticket)
 
 
 def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_key: bytes) -> None:
@@ -165,7 +188,8 @@ def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_
     state = state_of(holder, draft.now_unix_ms)
     if state is State.ACTIVE or (state is State.INVITED and request.kind != holder.kind):
         raise Refused(
-            f"{actor_of(holder)} exists already; choose another name, or first run `fairway auth revoke {name}`",
+            f"{actor_of(holder)} exists already; choose another name, or first run `fairway auth revoke {name}`"
+            + f". For a new secret, run `fairway auth token renew {name}`" * (holder.kind == Account.KIND_TOKEN),
             Kind.CONFLICT,
         )
     if state is State.INVITED:
@@ -211,6 +235,7 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
+    require_newest_secret(account)
     same = next((each for each in account.grants if _scope(each) == _scope(grant)), None)
     warnings = []
     if request.remove:
@@ -218,9 +243,14 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
     else:
         state = state_of(account, draft.now_unix_ms)
         if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _BY_OIDC):
-            raise Refused(f"{actor_of(account)} is {state.value}; create it again", Kind.NOT_POSSIBLE)
+            renewable = state is State.EXPIRED and account.kind == Account.KIND_TOKEN
+            advice = f"first run `fairway auth token renew {account.meta.name}`" if renewable else "create it again"
+            raise Refused(f"{actor_of(account)} is {state.value}; {advice}", Kind.NOT_POSSIBLE)
         warnings = _add_grant(draft.store, account, same, grant)
     draft.update(account)
+    for old in map(draft.edit, old_secrets_of(draft.store, account)):
+        del old.grants[:]
+        old.grants.extend(account.grants)
     return api.AccountReply(account=public(account), warnings=warnings)
 
 
@@ -273,12 +303,19 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
             draft.create(account)
     elif not before.revoked_unix_ms:
         draft.update(account)
+    for old in (old_secrets := old_secrets_of(store, before)):
+        add_revocation(draft, old, revocation_key)
+        draft.delete(old)
     reply = api.AccountReply(account=public(account))
+    successor = store.get(Account, before.old_secret.successor_id)
+    if successor is not None:
+        reply.warnings.append(f"this is only an old secret; `fairway auth revoke {successor.meta.name}` ends the token")
     if not before.meta.id and not before.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
-    made = [each for each in store.table(Account) if each.created_by == actor_of(account)]
+    actors = {actor_of(each) for each in (account, *old_secrets)}
+    made = [each for each in store.table(Account) if each.created_by in actors and each not in old_secrets]
     if usable := [
         each.meta.name for each in made if state_of(each, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:

@@ -13,7 +13,7 @@ from daemon.access.accounts import HOUR_MS, voters_of
 from daemon.access.client_renewal import DAY_MS, renewed_end_unix_ms
 from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import actor_of, rights_of
-from daemon.access.token_expiry import expiry_notice
+from daemon.access.token_expiry import notice_for_user
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import keys
@@ -64,7 +64,7 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
         cluster_id=cluster.meta.id,
     )
     return Credential(
-        expiry_notice=expiry_notice(account, now_unix_ms),
+        expiry_notice=notice_for_user(account, now_unix_ms),
         certificate_pem=authority.sign_account(key, cluster.meta.id, account.meta.id, now_unix_ms, valid_ms / DAY_MS),
         ca_certificate_pem=identity.ca_pem,
         valid_ms=valid_ms,

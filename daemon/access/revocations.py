@@ -102,7 +102,9 @@ def _banned_account(given: Revocation, taken: set[str], now_unix_ms: int) -> Acc
 
 def _revocation(account: Account, key: bytes, bans: bool) -> Revocation:
     revocation = Revocation(meta=objects.Meta(id=revocation_id_of(account), name=actor_of(account), format=1))
-    if account.kind not in (Account.KIND_LOGIN, Account.KIND_PIPELINE):  # each login extends those
+    if account.HasField("old_secret"):
+        revocation.expires_unix_ms = account.old_secret.expires_unix_ms
+    elif account.kind not in (Account.KIND_LOGIN, Account.KIND_PIPELINE):  # each login extends those
         revocation.expires_unix_ms = account.expires_unix_ms
     elif bans:
         revocation.banned.CopyFrom(account.oidc)

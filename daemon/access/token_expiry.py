@@ -13,6 +13,8 @@ LIFETIME_MS_MIN = 12 * 3_600_000  # a token with a shorter life is meant to expi
 
 def expiry_notice(account: Account, now_unix_ms: int) -> str:
     """Returns a message if the account is a token that expires soon or has just expired, and otherwise ""."""
+    if account.HasField("old_secret"):
+        return ""
     lifetime_ms = account.expires_unix_ms - account.meta.created_unix_ms
     if account.kind != Account.KIND_TOKEN or account.revoked_unix_ms or lifetime_ms < LIFETIME_MS_MIN:
         return ""
@@ -25,8 +27,12 @@ def expiry_notice(account: Account, now_unix_ms: int) -> str:
     return f"the token {account.meta.name} is valid only until {utc_text(account.expires_unix_ms)}"
 
 
+def notice_for_user(account: Account, now_unix_ms: int) -> str:
+    """Returns the warning for a command that uses the account's secret, or ""."""
+    if account.HasField("old_secret"):
+        return f"this token was renewed, and its old secret works only until {utc_text(account.expires_unix_ms)}"
+    return expiry_notice(account, now_unix_ms)
+
+
 def renewal_advice(account: Account) -> str:
-    return (
-        "give its users a new one from `fairway auth token create`, "
-        f"and then run `fairway auth revoke {account.meta.name}`"
-    )
+    return f"run `fairway auth token renew {account.meta.name}`, and give its users the new secret"

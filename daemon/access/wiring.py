@@ -12,6 +12,8 @@ from daemon.access.audit.retention.controller import RetentionController
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
 from daemon.access.oidc.exchange import OidcExchange
+from daemon.access.revocations import revocation_key
+from daemon.access.token_renewal import plan_end_overlaps
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.events import AuditSender
 from daemon.server.api.admin_contexts import record_new_admins
@@ -59,6 +61,9 @@ def accounts(parts: Parts) -> Iterator[Feature]:
 
     async def prune() -> None:
         await voter.leading().writer.commit(plan_prune)
+        await voter.leading().writer.commit(
+            lambda draft: plan_end_overlaps(draft, revocation_key(draft.store, voter.identity))
+        )
 
     enforcement = Enforcement(voter, memory)
     yield Feature(

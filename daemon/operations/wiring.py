@@ -33,6 +33,7 @@ from daemon.server.api.control.backup_checks import ControlBackupChecks
 from daemon.server.api.control.cluster import ControlCluster
 from daemon.server.api.control.data_backups import ControlDataBackups
 from daemon.server.api.control.maintenance import ControlMaintenance
+from daemon.server.api.control.promotion import ControlPromotion
 from daemon.server.api.control.rotation import ControlRotation
 from daemon.server.api.host.chaos import ChaosApi
 from daemon.server.api.host.maintenance import MaintenanceApi
@@ -64,13 +65,13 @@ def membership(parts: Parts) -> Iterator[Feature]:
             "certificate renewal": parts.renewal.run,
             "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
         },
-        followers=[link.forwarder.leader_heard],
+        followers=[link.forwarder.leader_heard, parts.promotion.changed],
         host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.paths)],
     )
     if voter is not None:
         yield Feature(
             vital_loops=[partial(sync_raft_peers, voter.member)],
-            control_handlers=[ControlCluster(), ControlRaft()],
+            control_handlers=[ControlCluster(), ControlRaft(), ControlPromotion()],
         )
 
 

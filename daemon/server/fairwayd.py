@@ -238,6 +238,9 @@ class Fairwayd:
                     if parts.voter is not None:
                         await self._local.repairs.wait_due(parts)
                         self._nursery.start_soon(self._local.repairs.repair, parts)
+                    else:
+                        cluster_key = await self._local.role_change.wait_due(parts)
+                        self._nursery.start_soon(self._local.role_change.become_voter, parts, cluster_key)
                     await trio.sleep_forever()
                 finally:
                     self.parts = None

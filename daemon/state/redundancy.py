@@ -2,15 +2,34 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from proto import objects_pb2 as objects
+from proto.rules.paths import zone_of
 from raft.store import Store
 
 REDUNDANT_VOTERS_MIN = 3
 NOT_REDUNDANT = "the cluster no longer survives the loss of a host"
-ADD_VOTER_ADVICE = (
-    "join a host with a token from `fairway token create --role voter`; a worker must first be drained and run "
-    "`fairway leave`"
-)
+
+
+def add_voter_advice(nodes: Iterable[objects.Node]) -> str:
+    """Returns how to add a host that may vote: by promoting the most suitable worker, or else by a join."""
+    known = list(nodes)
+    zones = {zone_of(each) for each in known if each.role == objects.NODE_ROLE_VOTER}
+
+    def drawbacks(node: objects.Node) -> tuple[bool, bool, bool, bool, str]:
+        hidden = not node.public_address and zone_of(node) not in zones
+        leaves = node.availability == objects.AVAILABILITY_DRAINING or bool(node.remove_after_ms)
+        return node.state != objects.NODE_STATE_READY, hidden, bool(node.reserved_for), leaves, node.meta.name
+
+    up = (each for each in known if each.state != objects.NODE_STATE_DOWN)
+    if worker := min((each for each in up if each.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None):
+        return f"make a worker a voter with `fairway node promote {worker.meta.name}`"
+    return "join a host with a token from `fairway token create --role voter`"
+
+
+def missing_voter_advice(nodes: Iterable[objects.Node]) -> str:
+    return f"bring the voters back that are down, or {add_voter_advice(nodes)}"
 
 
 def removal_ends_redundancy(store: Store, node: objects.Node) -> bool:

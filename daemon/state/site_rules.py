@@ -101,6 +101,16 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
     return after
 
 
+def check_new_voter(store: Store, node: objects.Node) -> None:
+    """Refuses a promoted worker that could reach the other voters only through a relay."""
+    if (node.public_address or is_any_stretched(store)) and (hidden := _unreachable_voters(store, node)):
+        raise Refused(
+            f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
+            "Give them one with `fairway node public-address`, or promote a worker in the zone of the voters",
+            Kind.NOT_POSSIBLE,
+        )
+
+
 def same_address(store: Store, node: objects.Node, address: str) -> list[objects.Node]:
     """Returns the other hosts that have this private address in `node`'s network."""
     by_zone = bool(node.public_address) or is_any_stretched(store)

@@ -122,13 +122,14 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.ADMIN, Scope.TENANT, "ListAudit", Runs.CURRENT_VOTER),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts ListProviders ListTokens GetRotation GetAuditRetention"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "CreateBackup ReadMaintenanceLog"),
-        **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RevokeAccount RecordAdmin"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RenewToken RevokeAccount RecordAdmin"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetProvider RemoveProvider CreateRule RemoveRule"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation RotateRouteCa UpdateEncryption SetAuditRetention"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Allow Disallow Rebalance CollectGarbage SetWebPage RetryCertificate"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "PromoteNode"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule GrowPools"),
     },
     "fairway.v1.Host": {
@@ -147,7 +148,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
         **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
         **_each(VOTERS, "RunBackupJob CheckBackupTarget", changes=False),
-        **_each(VOTERS, "ReadEvents ReadHostRoutes", changes=False),
+        **_each(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey", changes=False),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
@@ -155,7 +156,7 @@ METHODS: dict[str, dict[str, Rule]] = {
 
 # Methods of Control that wait until no host runs a build without them.
 for _level, _feature, _names in (
-    (ACCESS_LEVEL, "accounts", "CreateAccount ChangeGrant RevokeAccount"),
+    (ACCESS_LEVEL, "accounts", "CreateAccount ChangeGrant RenewToken RevokeAccount"),
     (ACCESS_LEVEL, "identity providers", "SetProvider"),
     (ACCESS_LEVEL, "tenants", "CreateTenant UpdateTenant"),
     (ACCESS_LEVEL, "CAs for routes", "RotateRouteCa"),

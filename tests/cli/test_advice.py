@@ -68,6 +68,6 @@ def test_every_advised_command_exists():
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.parametrize("line", ["node promote 1", "volume enlarge", "node drain --hard", "ls 1 1"])
+@pytest.mark.parametrize("line", ["node demote 1", "volume enlarge", "node drain --hard", "ls 1 1"])
 def test_wrong_advice_is_found(line):
     assert complaint(line)

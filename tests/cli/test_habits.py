@@ -110,7 +110,7 @@ HABITS = [
     Habit("node update --availability drain host-1", means="node drain host-1"),
     Habit("node update --availability=active host-1", means="node activate host-1"),
     Habit("node update --label-add a=b host-1", says="type: fairway node label host-1 NAME=VALUE"),
-    Habit("node promote host-1", says="type: fairway node ls; the cluster chooses by itself which hosts vote"),
+    Habit("node demote host-1", says="type: fairway node drain HOST, then: fairway node rm HOST; it can join again"),
     Habit("swarm init", says="type: fairway init"),
     Habit("swarm join --token SECRET 192.0.2.1:2377", says="type: fairway join ADDRESS --token TOKEN\n"),
     Habit("swarm join-token worker", says="type: fairway token create --role worker"),

@@ -1,4 +1,4 @@
-"""Invitations, tokens and revocation on real hosts, from a machine that has nothing else."""
+"""Invitations, tokens, renewal and revocation on real hosts, from a machine that has nothing else."""
 
 from __future__ import annotations
 
@@ -55,6 +55,15 @@ def test_a_token_deploys_and_revoking_a_person_ends_her_sessions(cluster: Cluste
     refused = pipeline.fairway("exec", "web", "--", "true", check=False)
     assert f"`fairway auth grant ci --role developer --tenant {tenant} --app shop`" in refused.stderr
     assert not pipeline.folder.exists()
+
+    renewed = cluster.fairway("auth", "token", "renew", "ci", "-q").stdout
+    assert "this token was renewed" in pipeline.fairway("ls").stderr
+    newest = cluster.fairway("auth", "token", "renew", "ci", "--overlap", "0", "-q").stdout
+    for old in (pipeline.environment["FAIRWAY_TOKEN"], renewed):
+        pipeline.environment["FAIRWAY_TOKEN"] = old
+        assert "it was replaced or removed" in pipeline.fairway("ls", check=False).stderr
+    pipeline.environment["FAIRWAY_TOKEN"] = newest
+    assert "shop" in pipeline.fairway("ls").stdout
 
     follower = next(host for host in cluster.lab.hosts() if host != cluster.leader())
     line = cluster.fairway("auth", "invite", "anna", "--role", "developer", "--tenant", tenant).stdout

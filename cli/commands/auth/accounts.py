@@ -1,4 +1,4 @@
-"""`auth invite`, `token create`, `ls`, `show`, `revoke` and `rm`."""
+"""`auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
 
 from __future__ import annotations
 
@@ -46,6 +46,25 @@ def create_token(options: argparse.Namespace) -> int:
     return _print_created(options, reply, note, reply.text)
 
 
+def renew_token(options: argparse.Namespace) -> int:
+    request = api.RenewTokenRequest(name=account_name(options.name))
+    if options.valid is not None:
+        request.valid_ms = _lifetime_or_never_ms("--valid", options.valid)
+    if options.overlap != "0":
+        request.overlap_ms = option_duration_ms("--overlap", options.overlap, 0, needs_unit=True)
+    request.addresses.extend(parse_address("--address", text) for text in options.address)
+    reply = connect(options, all_tenants=True).ask(f"renew the token {request.name}").RenewToken(request)
+    for warning in reply.warnings:
+        output.warn(warning)
+    account, until = reply.account, _minute(reply.overlap_ends_unix_ms, "")
+    note = (
+        f"Renewed {account.meta.name} as {grants_text(account.grants)}; expires: {_minute(account.expires_unix_ms)}. "
+        f"The old secret {f'works until {until}' if until else 'no longer works'}. "
+        "Set FAIRWAY_TOKEN to this; it is not shown again."
+    )
+    return _print_created(options, reply, note, reply.text)
+
+
 def _lifetime_or_never_ms(name: str, text: str) -> int:
     return 0 if text.lower() == "never" else option_duration_ms(name, text, needs_unit=True)
 
@@ -62,7 +81,9 @@ def _create(options: argparse.Namespace, operation: str, request: api.CreateAcco
     return reply
 
 
-def _print_created(options: argparse.Namespace, reply: api.CreateAccountReply, note: str, line: str) -> int:
+def _print_created(
+    options: argparse.Namespace, reply: api.CreateAccountReply | api.RenewTokenReply, note: str, line: str
+) -> int:
     if options.output != "json" and not options.quiet:
         print(note, file=sys.stderr)
     return output.print_result(options, reply, reply.text if options.quiet else line)

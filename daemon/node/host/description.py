@@ -18,6 +18,7 @@ from runtime.containerd.runtimes import installed
 
 MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd
 MEMORY_RESERVE_FRACTION = 1 / 20
+BUILD_FEATURES = (objects.BUILD_FEATURE_PROMOTION, objects.BUILD_FEATURE_TOKEN_OVERLAP)
 
 _ROOT = Path("/")
 _OS_RELEASE_FILES = ("etc/os-release", "usr/lib/os-release")  # os-release(5): in this order
@@ -44,6 +45,7 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
         permissions=own_permissions(config),
         cgroup_version=cgroup_version(root),
         feature_level=FEATURE_LEVEL,
+        build_features=BUILD_FEATURES,
         addresses=host_addresses(config.network.interface_prefix),
     )
 

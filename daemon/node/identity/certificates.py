@@ -261,6 +261,12 @@ def has_metrics_name(certificate: x509.Certificate) -> bool:
     return METRICS_NAME in names.get_values_for_type(x509.DNSName)
 
 
+def serves_api(certificate: x509.Certificate) -> bool:
+    """Returns whether the certificate has API_NAME, by which clients verify a voter."""
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return API_NAME in names.get_values_for_type(x509.DNSName)
+
+
 def node_server_name(node_id: str) -> str:
     """Returns the DNS name in a node's certificate that a client verifies to reach exactly this node."""
     return f"{node_id}.node.fairway"

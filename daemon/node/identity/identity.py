@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from cryptography import x509
@@ -190,6 +190,20 @@ class Identity:
         """Switches to this cluster key at once, even if the write fails. Raises OSError."""
         self.cluster_key = cluster_key
         durable.write(self.folder / CLUSTER_KEY_FILE, cluster_key, 0o600)
+        self.write_spare()
+
+    def prepare_voter(self, cluster_key: bytes) -> None:
+        """Writes the cluster key of a promoted worker. `load` ignores it until `change_role`. Raises OSError."""
+        durable.write(self.folder / CLUSTER_KEY_FILE, cluster_key, 0o600)
+
+    def change_role(self, cluster_key: bytes | None) -> None:
+        """Makes this the identity of a voter with the prepared key, or with None that of a worker. Raises OSError.
+
+        One rename is the whole change, so a crash leaves the one or the other.
+        """
+        changed = replace(self.membership, voter=cluster_key is not None)
+        self._write_membership(changed)
+        self.membership, self.cluster_key = changed, cluster_key
         self.write_spare()
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:

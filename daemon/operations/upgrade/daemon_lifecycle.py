@@ -64,6 +64,10 @@ class DaemonLifecycle:
                 await trio.sleep(REPORT_POLL_S)
         return self._now.stop_id
 
+    def cancel_stop(self) -> None:
+        """Forgets the reported stop, when only the daemon's components restart."""
+        self._now.stop, self._now.stop_id = DaemonLife.STOP_UNSPECIFIED, ""
+
 
 def _mark(path: Path, *, running: bool) -> None:
     try:

@@ -66,6 +66,7 @@ from daemon.node.rpc.trust import Trust
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
+from daemon.operations.promotion.agent import PromotionAgent
 from daemon.server.api.host.task_secrets import read_contents
 from daemon.server.assembly.leader_link import LeaderLink
 from daemon.server.assembly.voter_directory import VoterDirectory
@@ -153,6 +154,7 @@ class Parts:
         )
         self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
+        self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
         self.voter_parts = self._build_voter_parts(voter, room) if voter is not None else None

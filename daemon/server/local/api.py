@@ -28,6 +28,7 @@ from daemon.operations.join.auto_join import POLL_INTERVAL_S, AutoJoin
 from daemon.operations.join.client import fetch_ca_fingerprints, join_cluster
 from daemon.operations.join.earlier_state import EarlierState
 from daemon.operations.join.initialise import initialise
+from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.api.admin_contexts import create_context
 from daemon.server.assembly.parts import Parts
 from daemon.server.local.disaster import LocalDisaster, set_aside
@@ -35,6 +36,7 @@ from daemon.server.local.leaving import ask_to_leave
 from daemon.server.local.lost_identity import LostIdentity
 from daemon.server.local.lost_state import Repairs, lacks_state
 from daemon.server.local.own_images import own_images
+from daemon.server.local.role_change import RoleChange
 from daemon.server.machine import Machine
 from net.addresses import tunnel_mac
 from net.errors import KernelRefused
@@ -62,6 +64,9 @@ class Membership(Protocol):
 
     @property
     def leaving(self) -> bool: ...
+
+    @property
+    def life(self) -> DaemonLifecycle: ...
 
     @property
     def earlier(self) -> EarlierState: ...
@@ -102,6 +107,7 @@ class LocalApi:
         self._started_s = clock.monotonic_s()
         self._lost = membership.lost_identity
         self.repairs = Repairs(lambda: membership.parts, membership.reenter, self._changing)
+        self.role_change = RoleChange(lambda: membership.parts, membership.reenter, self._changing, membership.life)
         self._disaster = LocalDisaster(config, membership, machine)
         self._auto_join = AutoJoin(config, machine.discovery(), machine.sockets)
 

@@ -14,7 +14,7 @@ from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordo
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
 from daemon.state.lookup import find_node
-from daemon.state.redundancy import ADD_VOTER_ADVICE, NOT_REDUNDANT, removal_ends_redundancy
+from daemon.state.redundancy import NOT_REDUNDANT, add_voter_advice, removal_ends_redundancy
 from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, kept
@@ -151,7 +151,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     if removal_ends_redundancy(store, node):
-        message += f" With fewer than three voters, {NOT_REDUNDANT}. To mend that, {ADD_VOTER_ADVICE}."
+        message += f" With fewer than three voters, {NOT_REDUNDANT}. To mend that, {add_voter_advice(nodes.values())}."
     return message
 
 

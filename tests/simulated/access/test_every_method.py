@@ -39,7 +39,8 @@ TARGETS = {("red", "own"): "mark-own", ("red", "other"): "mark-other", ("blue", 
 SCOPES = {"app": ("red", "own"), "tenant": ("red", ""), "cluster": ("", "")}
 
 # Written down apart from the table, so that a slip there shows.
-LEAD_TO_ROOT = "StartMaintenance SetSchedule Allow Disallow CreateToken CreateBackup UpdateNode ReadMaintenanceLog"
+LEAD_TO_ROOT = """StartMaintenance SetSchedule Allow Disallow CreateToken CreateBackup UpdateNode ReadMaintenanceLog
+PromoteNode RenewToken"""
 GIVE_FILES = "Exec CopyFrom CopyTo Forward RunOnce ExportVolume ImportVolume CreateFile"
 
 

@@ -1,5 +1,7 @@
 """What harms users, or leaves the cluster unprotected, becomes an alert without any setup."""
 
+import pytest
+
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
 from daemon.node.host.facts import Disk
@@ -95,11 +97,15 @@ def test_the_majority_stays_at_risk_until_three_hosts_vote_again(make):
     lost = next(host for host in cluster.followers() if cluster.node(host).voter)
     lost.cut_power()
     alert = watch.fires("majority-at-risk")
-    assert "no longer survives the loss of a host" in cluster.fairway("node", "rm", "--force", lost.name).stdout
+    advice = "`fairway node promote host-4`"
+    assert advice in alert.advice
+    removed = cluster.fairway("node", "rm", "--force", lost.name).stdout
+    assert "no longer survives the loss of a host" in removed and advice in removed
     cluster.sleep(60)
     (still,) = watch.open
-    assert still.meta.id == alert.meta.id and "--role voter" in still.advice and not still.explained_by
-    cluster.add_host()
+    assert still.meta.id == alert.meta.id and advice in still.advice and not still.explained_by
+    assert advice in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+    assert cluster.fairway("node", "promote", "host-4").stdout == "host-4 votes now. The cluster has 3 voters.\n"
     watch.all_resolve()
 
 
@@ -116,6 +122,23 @@ def test_a_token_is_announced_before_it_expires(make, monkeypatch):
     assert [each.subject for each in watch.open] == ["ci"]
     cluster.fairway("auth", "revoke", "ci")
     assert watch.all_resolve() < 15
+
+
+@pytest.mark.parametrize("overlap", ["1d", "0"])
+def test_the_alert_of_a_token_resolves_when_it_is_renewed(make, monkeypatch, overlap):
+    monkeypatch.setattr("daemon.access.token_expiry.LIFETIME_MS_MIN", 600_000)
+    cluster = make()
+    watch, token = Watch(cluster), create_token(cluster, "ci", "--role", "viewer", "--valid", "13m")
+    advice = "`fairway auth token renew ci`"
+    assert advice in watch.fires("token-expiring", "ci").advice
+    assert advice in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+    with with_token(token):
+        assert "`fairway auth token renew`" in cluster.fairway("ls").stderr
+    cluster.fairway("auth", "token", "renew", "ci", "--overlap", overlap)
+    assert watch.all_resolve() < 15
+    cluster.sleep(300)  # the old secret expires
+    assert watch.news == [("token-expiring", "ci")] and not watch.open
+    assert "token renew" not in cluster.fairway("doctor", ok=False).stdout
 
 
 def test_lines_that_a_rule_has_missed_are_reported(make):

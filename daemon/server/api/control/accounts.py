@@ -6,6 +6,7 @@ from daemon.access import accounts
 from daemon.access.call import Call
 from daemon.access.can_i import check_access
 from daemon.access.revocations import revocation_key
+from daemon.access.token_renewal import plan_renew
 from daemon.node.identity.authority import cluster_of
 from proto import accounts_api_pb2 as api
 from proto.process import clock
@@ -28,6 +29,10 @@ class ControlAccounts:
 
     async def change_grant(self, request: api.ChangeGrantRequest, call: Call) -> api.AccountReply:
         return await call.commit(lambda draft: accounts.plan_change_grant(draft, request))
+
+    async def renew_token(self, request: api.RenewTokenRequest, call: Call) -> api.RenewTokenReply:
+        key = revocation_key(unfiltered(call.store), call.identity)
+        return await call.commit(lambda draft: plan_renew(draft, request, call.actor, key))
 
     async def revoke_account(self, request: api.RevokeAccountRequest, call: Call) -> api.AccountReply:
         key = revocation_key(unfiltered(call.store), call.identity)

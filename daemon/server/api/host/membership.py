@@ -1,4 +1,4 @@
-"""Handles host sessions, leader discovery, certificate renewal and leaving the cluster."""
+"""Handles host sessions, leader discovery, certificate renewal, promotion and leaving the cluster."""
 
 from __future__ import annotations
 
@@ -10,12 +10,16 @@ from daemon.leader.node_certificates import sign_renewal
 from daemon.monitoring.doctor.raft_status import local_raft_status
 from daemon.network.sites.directory import PeerAddresses
 from daemon.node.errors import Kind, Refused
+from daemon.node.identity.key_wrapping import cluster_key_for
+from daemon.node.known_peers import has_voter_role
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.service import Receive, Send
 from daemon.server.api.control.cluster import remove_node
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import leaving_pb2 as leaving
+from proto.objects_pb2 import Node
+from proto.promotion_pb2 import ReadClusterKeyReply, ReadClusterKeyRequest
 from proto.rules.addresses import parse_address
 
 
@@ -68,6 +72,15 @@ class MembershipApi:
         return await leading.writer.commit(
             lambda draft: sign_renewal(draft, voter.identity.cluster_key, node_id, request.request_pem), caller.actor
         )
+
+    async def read_cluster_key(self, _request: ReadClusterKeyRequest, caller: Caller) -> ReadClusterKeyReply:
+        voter = require_voter(self._voter)
+        voter.leading()
+        store = await voter.current_store()  # the caller was admitted by a state that may be older
+        node = store.get(Node, require_node(caller))
+        if node is None or not has_voter_role(node):
+            raise Refused("only a host of role voter gets the cluster key", Kind.DENIED)
+        return ReadClusterKeyReply(cluster_key=cluster_key_for(store, voter.identity))
 
     async def leave_cluster(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         node_id = require_node(caller)

@@ -1,0 +1,114 @@
+"""Plans the renewal of a token, and the end of its old secrets. Pure.
+
+A new secret gets a new account, which takes over the token's name and grants. The old account stays as NAME:old-N
+and expires when the overlap ends. Certificates and streams belong to an account, so they end with the secret that
+opened them, on every build. In the end the old account is revoked, so that no restored backup brings it back.
+"""
+
+from __future__ import annotations
+
+import math
+
+from daemon.access.accounts import (
+    PRUNED_AT_ONCE_MAX,
+    VALID_MS_MAX,
+    find_account,
+    issue_secret,
+    new_account,
+    old_secrets_of,
+    public,
+    require_newest_secret,
+)
+from daemon.access.revocations import add_revocation
+from daemon.access.rights import actor_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.known_peers import has_voter_role
+from daemon.state.draft import Draft
+from daemon.state.level import require_build_feature
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import RenewTokenReply, RenewTokenRequest
+from proto.accounts_pb2 import Account
+from proto.rules.account_states import State, state_of
+from spec.words import utc_text
+
+OLD_SECRETS_MAX = 4  # of one token that work at the same time
+
+
+def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_key: bytes) -> RenewTokenReply:
+    """Gives a token a new secret, and limits all its earlier ones to the overlap. Raises Refused."""
+    store, now_unix_ms = draft.store, draft.now_unix_ms
+    token = find_account(store, request.name)
+    _check(token, request)
+    valid_ms = request.valid_ms if request.HasField("valid_ms") else _lifetime_ms(token)
+    renewed = new_account(token.meta.name, Account.KIND_TOKEN, token.grants, valid_ms and now_unix_ms + valid_ms)
+    reply = RenewTokenReply(text=issue_secret(store, renewed, actor, request.addresses))
+    end_unix_ms = now_unix_ms + min(request.overlap_ms, valid_ms or request.overlap_ms)
+    kept = []
+    for old in (*old_secrets_of(store, token), token):
+        if request.overlap_ms and state_of(old, now_unix_ms) is State.ACTIVE:
+            kept.append(_keep_until(draft, old, renewed, end_unix_ms))
+        else:
+            _end(draft, old, revocation_key)
+    if kept:
+        _check_overlap(draft, kept)
+        reply.overlap_ends_unix_ms = max(each.expires_unix_ms for each in kept)
+    if kept and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
+        until = utc_text(reply.overlap_ends_unix_ms)
+        reply.warnings.append(f"the overlap ends early, at {until}: no secret outlasts its own or the new one's expiry")
+    reply.account.CopyFrom(public(draft.create(renewed)))
+    return reply
+
+
+def plan_end_overlaps(draft: Draft, revocation_key: bytes) -> None:
+    """Revokes and deletes the accounts of old secrets that no longer work."""
+    old = (each for each in draft.store.table(Account) if each.HasField("old_secret"))
+    for each in [each for each in old if state_of(each, draft.now_unix_ms) is not State.ACTIVE][:PRUNED_AT_ONCE_MAX]:
+        _end(draft, each, revocation_key)
+
+
+def _check(token: Account, request: RenewTokenRequest) -> None:
+    if token.kind != Account.KIND_TOKEN:
+        raise Refused(f"{actor_of(token)} is not a token; `fairway auth ls` lists the kinds", Kind.NOT_POSSIBLE)
+    require_newest_secret(token)
+    if token.revoked_unix_ms:
+        raise Refused(
+            f"{actor_of(token)} was revoked, which is permanent; `fairway auth token create` makes a new one",
+            Kind.NOT_POSSIBLE,
+        )
+    if not all(0 <= each <= VALID_MS_MAX for each in (request.valid_ms, request.overlap_ms)):
+        raise Refused("a token or an overlap can last for ten years at most")
+
+
+def _check_overlap(draft: Draft, kept: list[Account]) -> None:
+    if len(kept) > OLD_SECRETS_MAX:
+        raise Refused(
+            f"{OLD_SECRETS_MAX} old secrets of this token still work; end one with `fairway auth revoke "
+            f"{kept[0].meta.name}`, or all with --overlap 0",
+            Kind.EXHAUSTED,
+        )
+    # An older leader would leave the old secrets alone when it revokes the token.
+    voters = draft.store.table(objects.Node).where(has_voter_role)
+    require_build_feature(voters, objects.BUILD_FEATURE_TOKEN_OVERLAP, "an --overlap other than 0")
+
+
+def _lifetime_ms(token: Account) -> int:
+    """Returns the lifetime that the token was given, in whole seconds since it was stored a moment later; 0: no end."""
+    seconds = math.ceil((token.expires_unix_ms - token.meta.created_unix_ms) / 1000)
+    return max(seconds, 1) * 1000 if token.expires_unix_ms else 0
+
+
+def _keep_until(draft: Draft, old: Account, successor: Account, end_unix_ms: int) -> Account:
+    after = draft.edit(old)
+    if not old.HasField("old_secret"):
+        table = draft.store.table(Account)
+        names = (f"{old.meta.name}:old-{number}" for number in range(1, len(table) + 1))
+        after.meta.name = next(name for name in names if table.unique("name", name) is None)
+        after.old_secret.expires_unix_ms = old.expires_unix_ms
+    after.old_secret.successor_id = successor.meta.id
+    after.expires_unix_ms = min(old.expires_unix_ms or end_unix_ms, end_unix_ms)
+    return after
+
+
+def _end(draft: Draft, old: Account, revocation_key: bytes) -> None:
+    add_revocation(draft, old, revocation_key)
+    draft.delete(old)

@@ -1,0 +1,116 @@
+"""Notices that this worker was promoted, and fetches what it needs to run as a voter."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import grpc
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.agent.session.connection import Leader
+from daemon.node.errors import Kind, Refused
+from daemon.node.host.system import System
+from daemon.node.host.view import HostView
+from daemon.node.identity.certificates import serves_api
+from daemon.node.identity.renewal import Renewal
+from daemon.node.known_peers import has_voter_role
+from daemon.node.rpc.errors import refusal
+from daemon.node.rpc.peers import Peers
+from daemon.operations.promotion.plan import CONDITION
+from net.errors import KernelRefused
+from proto.objects_pb2 import NodeCondition
+from proto.process.backoff import Backoff
+from proto.process.grpc_trio import call
+from proto.process.signals import Signal
+from proto.promotion_pb2 import ReadClusterKeyReply, ReadClusterKeyRequest
+
+logger = logging.getLogger(__name__)
+
+ASK_S_MAX = 5.0
+RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
+
+
+class PromotionAgent:
+    def __init__(
+        self,
+        view: HostView,
+        renewal: Renewal,
+        peers: Peers,
+        leader: Callable[[], Leader | None],
+        system: System,
+        reports: Reports,
+    ) -> None:
+        self._view, self._renewal, self._peers, self._leader = view, renewal, peers, leader
+        self._identity, self._system, self._reports = renewal.identity, system, reports
+        self._changed = Signal()
+        self._problem = ""
+
+    def changed(self) -> None:
+        """Signals that the view has changed."""
+        if self._is_promoted():
+            self._changed.set()
+
+    async def wait_prepared(self) -> bytes:
+        """Returns the cluster key once this host is promoted, has a voter's certificate, and has saved that key."""
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        while True:
+            while not self._is_promoted():
+                self.report("")
+                await self._changed.next.wait()
+            try:
+                return await self._prepare()
+            except Refused as refused:
+                self.report(refused.message)
+            await trio.sleep(backoff.next())
+
+    def report(self, problem: str) -> None:
+        """Tells the cluster why this host does not run as a voter yet. An empty text clears that."""
+        if problem == self._problem:
+            return
+        self._problem, message = problem, f"cannot become a voter yet: {problem}"
+        self._reports.conditions(CONDITION, [NodeCondition(kind=CONDITION, message=message)] if problem else [])
+        if problem:
+            logger.warning("this host %s", message)
+
+    def _is_promoted(self) -> bool:
+        """Returns whether a leader says so. A view that was read from disk may be out of date."""
+        node = self._view.node(self._identity.node_id)
+        return self._view.complete and node is not None and has_voter_role(node)
+
+    async def _prepare(self) -> bytes:
+        await self._require_free_ports()
+        # The new certificate has the name that clients verify. The leader also records the key for later rotations.
+        if (failure := await self._renewal.renew()) is not None and not self._has_voter_certificate():
+            reason = failure.details() if isinstance(failure, grpc.aio.AioRpcError) else str(failure)
+            raise Refused(f"its certificate was not renewed: {reason or 'the leader does not answer'}")
+        cluster_key = await self._read_cluster_key()
+        try:
+            await trio.to_thread.run_sync(self._identity.prepare_voter, cluster_key)
+        except OSError as error:
+            raise Refused(f"the cluster key cannot be saved: {error.strerror}") from error
+        return cluster_key
+
+    def _has_voter_certificate(self) -> bool:
+        """Returns whether an earlier renewal was enough. One in the same second as the last counts as a failure."""
+        node = self._view.node(self._identity.node_id)
+        return node is not None and bool(node.public_key) and serves_api(self._identity.certificate)
+
+    async def _require_free_ports(self) -> None:
+        try:
+            taken = await trio.to_thread.run_sync(self._system.own_ports_taken)
+        except KernelRefused:  # the listeners cannot be listed; a conflict then shows when the ports are bound
+            return
+        if taken:
+            raise Refused(f"other programs have ports that fairwayd needs: {', '.join(taken)}", Kind.CONFLICT)
+
+    async def _read_cluster_key(self) -> bytes:
+        if (leader := self._leader()) is None:
+            raise Refused("no leader is known", Kind.UNAVAILABLE)
+        stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
+        try:
+            reply: ReadClusterKeyReply = await call(stub.ReadClusterKey(ReadClusterKeyRequest(), timeout=ASK_S_MAX))  # type: ignore[arg-type]
+        except grpc.aio.AioRpcError as error:
+            raise refusal(error, "the leader did not send the cluster key") from error
+        return reply.cluster_key

@@ -1,0 +1,35 @@
+"""Implements the control API's method that promotes a worker."""
+
+from __future__ import annotations
+
+import grpc
+
+from daemon.access.call import Call
+from daemon.operations.promotion.plan import plan_promote, progress
+from daemon.state.lookup import find_node
+from proto.host_pb2 import RaftMember, ReadRaftRequest
+from proto.objects_pb2 import Node
+from proto.process import clock, grpc_trio
+from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
+
+ASK_S_MAX = 2.0
+
+
+class ControlPromotion:
+    """Runs on the leader."""
+
+    async def promote_node(self, request: PromoteNodeRequest, call: Call) -> PromoteNodeReply:
+        if not request.status_only:
+            await call.commit(lambda draft: plan_promote(draft, request))
+        answer = await _raft_status(call, find_node(call.store, request.node))
+        store = await call.current_store()
+        node, voters = find_node(store, request.node), call.member.status().voters
+        replace_ms = call.config.timing.voter_replace_ms
+        return progress(store, node, answer, voters, call.identity.node_id, clock.unix_ms(), replace_ms)
+
+
+async def _raft_status(call: Call, node: Node) -> RaftMember | None:
+    try:
+        return await grpc_trio.call(call.host(node).ReadRaft(ReadRaftRequest(), timeout=ASK_S_MAX))  # type: ignore[arg-type]
+    except grpc.aio.AioRpcError:
+        return None

@@ -1,0 +1,74 @@
+"""Restarts the components of a promoted worker as those of a voter. Containers keep running."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
+from daemon.server.assembly.parts import Parts
+from daemon.server.local.disaster import set_aside
+from daemon.server.shutdown import announce_shutdown
+from proto.process.backoff import Backoff
+
+logger = logging.getLogger(__name__)
+
+RETRY_S_MIN, RETRY_S_MAX = 15.0, 600.0  # each attempt interrupts the host's session
+
+
+class RoleChange:
+    """Outlasts the components that it restarts. `reenter` is Fairwayd's; `changing` is the lock for membership
+    changes."""
+
+    def __init__(
+        self,
+        parts: Callable[[], Parts | None],
+        reenter: Callable[[Callable[[], Awaitable[None]]], Awaitable[Parts]],
+        changing: trio.Lock,
+        life: DaemonLifecycle,
+    ) -> None:
+        self._parts, self._reenter, self._changing, self._life = parts, reenter, changing, life
+        self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        self._failure = ""  # of the last attempt
+
+    async def wait_due(self, parts: Parts) -> bytes:
+        """Returns the cluster key when this worker is ready to restart as a voter."""
+        if self._failure:
+            parts.promotion.report(self._failure)
+            await trio.sleep(self._backoff.next())
+        return await parts.promotion.wait_prepared()
+
+    async def become_voter(self, parts: Parts, cluster_key: bytes) -> None:
+        """Restarts as a voter, or failing that as a worker. This stops `parts`, so it must not run in their nursery."""
+
+        def as_voter() -> None:
+            set_aside(parts.config.host.state_folder / "raft")  # an empty log is always safe: see lost_state.py
+            parts.identity.change_role(cluster_key)
+
+        async def change() -> None:
+            self._life.cancel_stop()
+            try:
+                await trio.to_thread.run_sync(as_voter)
+            except OSError as error:
+                self._failure = f"its new role cannot be saved: {error.strerror}"
+
+        async with self._changing:
+            if self._parts() is not parts:  # an operator was quicker
+                return
+            logger.info("this host was promoted, and restarts its components as a voter")
+            self._failure = ""
+            await announce_shutdown(parts, self._life)  # so that the leases of its volumes outlast the restart
+            if parts.agent.removed_from_cluster.is_set():
+                self._life.cancel_stop()
+                return
+            try:
+                await self._reenter(change)
+            except Exception as error:
+                self._failure = f"it did not start as a voter: {_first_cause(error)}"
+                await self._reenter(lambda: trio.to_thread.run_sync(parts.identity.change_role, None))
+
+
+def _first_cause(error: BaseException) -> BaseException:
+    return _first_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
