@@ -10,7 +10,7 @@ from daemon.monitoring.doctor.findings.route_ca import route_ca_expiry
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Problem, from_finding, host_causes
 from daemon.state.backups import target_problems
-from daemon.state.redundancy import ADD_VOTER_ADVICE, NOT_REDUNDANT, REDUNDANT_VOTERS_MIN
+from daemon.state.redundancy import NOT_REDUNDANT, REDUNDANT_VOTERS_MIN, add_voter_advice, missing_voter_advice
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.data_backups_pb2 import BackupTarget
@@ -28,14 +28,14 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
             names.MAJORITY_AT_RISK,
             cluster,
             f"{count - len(missing)} of {count} voters are up, without {absent}: the cluster cannot lose another",
-            doctor.VOTERS_ADVICE,
+            missing_voter_advice(context.store.table(objects.Node)),
             critical=True,
             excused=context.any_planned(missing),
             causes=host_causes(missing),
         )
     elif count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
         reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
-        yield Problem(names.MAJORITY_AT_RISK, cluster, reason, ADD_VOTER_ADVICE)
+        yield Problem(names.MAJORITY_AT_RISK, cluster, reason, add_voter_advice(context.store.table(objects.Node)))
     of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)

@@ -31,6 +31,7 @@ from daemon.node.host.conditions import (
 )
 from daemon.node.host.disk_space import CONDITION as DISK_USE
 from daemon.state.constraint_violations import misplaced
+from daemon.state.redundancy import add_voter_advice, missing_voter_advice
 from daemon.state.tasks import alive, kept
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
@@ -57,7 +58,6 @@ DOWN_ADVICE = (
     "lost with its volumes: `fairway node rm --force`"
 )
 KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
-VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
 CLUSTER = "cluster"
 CHECKS = (
     "quorum",
@@ -216,9 +216,9 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
         )
         yield error("quorum", raft.summary or "no leader", advice)
     elif is_majority_at_risk(raft.voter_count, raft.voters_up):
-        yield warning("voters", raft.summary, VOTERS_ADVICE)
+        yield warning("voters", raft.summary, missing_voter_advice(facts.nodes))
     elif raft.voter_count == 1 and len(facts.nodes) > 1:
-        yield warning("voters", raft.summary, "add hosts of role voter until there are three")
+        yield warning("voters", raft.summary, f"until three hosts vote, {add_voter_advice(facts.nodes)}")
     elif raft.voter_count == 1:
         yield note("voters", raft.summary, "a cluster of three hosts survives the loss of one")
     yield from [
