@@ -12,7 +12,7 @@ import trio
 
 from daemon.node.host.conditions import Readings
 from daemon.node.host.counters import HostCounters
-from daemon.node.host.description import capacity, fairway_version, own_permissions
+from daemon.node.host.description import BUILD_FEATURES, capacity, fairway_version, own_permissions
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms, own_ports
 from daemon.node.host.system import Survey, Usage
@@ -79,6 +79,7 @@ class SimulatedSystem:
             permissions=own_permissions(config),
             cgroup_version="v2",
             feature_level=self.feature_level,
+            build_features=BUILD_FEATURES,
             addresses=[self._host.address],
         )
 
