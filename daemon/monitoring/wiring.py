@@ -49,7 +49,7 @@ def doctor(parts: Parts) -> Iterator[Feature]:
         metrics=[HostMetrics(parts.subject)],
     )
     if (own := parts.voter_parts) is not None:
-        yield Feature(control_handlers=[ControlDoctor(parts.doctor, own.health)])
+        yield Feature(control_handlers=[ControlDoctor(parts.doctor, own.health.findings)])
 
 
 def history(parts: Parts) -> Iterator[Feature]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import grpc
 import trio
@@ -21,8 +21,6 @@ from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
 from daemon.monitoring.doctor.findings.sites import relay_findings
 from daemon.monitoring.doctor.findings.unused_data import unused_findings
 from daemon.monitoring.doctor.raft_status import ask_voters
-from daemon.monitoring.health.findings import service_findings
-from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.network.ingress.certificates.route_ca import describe
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.rpc.fan_out import ask_each
@@ -45,12 +43,14 @@ from proto.webhooks_pb2 import Webhook
 HOST_S_MAX = 5.0
 KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
 
+ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # from the cluster's list of problems
+
 
 class ClusterCheck:
     """Runs `fairway doctor` for the cluster on any voter, with or without a majority."""
 
-    def __init__(self, context: VoterContext, own: DoctorAgent, health: HealthTrackers) -> None:
-        self._context, self._own, self._health = context, own, health
+    def __init__(self, context: VoterContext, own: DoctorAgent, of_services: ServiceFindings) -> None:
+        self._context, self._own, self._of_services = context, own, of_services
 
     async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
         """Examines at most `hosts_max` hosts (0 means all) and returns the findings."""
@@ -75,7 +75,7 @@ class ClusterCheck:
             nursery.start_soon(ask_raft)
             nursery.start_soon(ask_self)
             await ask_each(chosen, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
-        health = await self._health.current()
+        of_services = await self._of_services()
         facts = ClusterFacts(
             nodes,
             answers,
@@ -97,7 +97,7 @@ class ClusterCheck:
         )
         found = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
         found += relay_findings(nodes) if is_any_stretched(store) else ()
-        found += service_findings(health)
+        found += of_services
         found += address_findings(store)
         found += unused_findings(store)
         found += disk_quota_findings(store.table(objects.Tenant))

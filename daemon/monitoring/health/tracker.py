@@ -15,15 +15,16 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
-from daemon.monitoring.alerts.states import is_open
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
+from daemon.monitoring.health.findings import service_findings
 from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, key_of
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Symptom
+from proto.doctor_pb2 import Finding
 from proto.faults_pb2 import PlannerFault
 from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
@@ -72,7 +73,7 @@ class HealthTracker:
             return self._last
 
     async def _examine(self, complete: bool) -> Health:
-        alerts = [each for each in self._store.table(Alert) if is_open(each)]
+        alerts = [each for each in self._store.table(Alert) if each.state != Alert.STATE_RESOLVED]
         symptoms, images = self._symptoms(), self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
         voters = self._voters()
@@ -166,6 +167,10 @@ class HealthTrackers:
             return await self.of(leading).current()
         self._of_follower = self._of_follower or HealthTracker(self._voter)
         return await self._of_follower.current()
+
+    async def findings(self) -> list[Finding]:
+        """Returns the problems of services as `doctor` shows them."""
+        return service_findings(await self.current())
 
     def of(self, leading: Term) -> HealthTracker:
         if self._tracker is None or self._tracker.leading is not leading:

@@ -234,7 +234,7 @@ class LocalApi:
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None and (own := parts.voter_parts) is not None:
-            return await ClusterCheck(own.context, parts.doctor, own.health).ask(request.hosts_max)
+            return await ClusterCheck(own.context, parts.doctor, own.health.findings).ask(request.hosts_max)
         if parts is not None:
             return single_host_reply(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
         examined, name = await HostCheck(self._machine.system, None, list).examine(), self._machine.system.hostname()

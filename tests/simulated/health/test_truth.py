@@ -4,9 +4,8 @@ import pytest
 
 from cli.commands import apps as list_commands
 from daemon.monitoring.alerts import durations, plan
-from daemon.monitoring.doctor import cluster_check
 from daemon.monitoring.doctor.findings import services as service_findings
-from daemon.monitoring.health import context, paths, services
+from daemon.monitoring.health import context, paths, services, tracker
 from daemon.monitoring.health.problems import key_of
 from proto.alerts_pb2 import Alert
 from tests.simulated.disorder.bad_day import APP, LONG_FAULTS, NO_FAULT, BadDay, compose
@@ -77,7 +76,7 @@ MUTANTS = {
     ),
     "doctor leaves services out": (
         "crash loop",
-        cluster_check,
+        tracker,
         "service_findings",
         lambda _: [],
         Rule.HARM_REPORTED,

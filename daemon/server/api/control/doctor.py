@@ -6,9 +6,8 @@ import grpc
 
 from daemon.access.call import Call
 from daemon.monitoring.doctor.agent import DoctorAgent
-from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, why
+from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, ServiceFindings, why
 from daemon.monitoring.doctor.trace.tracer import PathTracer
-from daemon.monitoring.health.tracker import HealthTrackers
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from proto import doctor_pb2 as messages
@@ -18,11 +17,11 @@ from proto.process.grpc_trio import call as answered
 class ControlDoctor:
     """Runs on any voter."""
 
-    def __init__(self, own: DoctorAgent, health: HealthTrackers) -> None:
-        self._own, self._health = own, health
+    def __init__(self, own: DoctorAgent, of_services: ServiceFindings) -> None:
+        self._own, self._of_services = own, of_services
 
     async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
-        return await ClusterCheck(call, self._own, self._health).ask(request.hosts_max)
+        return await ClusterCheck(call, self._own, self._of_services).ask(request.hosts_max)
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
         return await PathTracer(call, self._own, call.access.sees_hosts).trace(request)
