@@ -29,7 +29,7 @@ PROBLEM_KINDS: dict[str, AlertKind] = {}
 DEFAULT_ALERTS: dict[str, AlertKind] = {}  # those of PROBLEM_KINDS that become alerts
 
 
-def _declare(name: str, fire_s: float, resolve_s: float, **traits: bool) -> str:
+def _declare(name: str, fire_s: float, resolve_s: float, **traits: Any) -> str:
     PROBLEM_KINDS[name] = DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **traits)
     return name
 
