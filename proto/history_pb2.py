@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/history.proto\x12\nfairway.v1\"\xc3\x01\n\x12ReadHistoryRequest\x12%\n\x04kind\x18\x01 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x0f\n\x07targets\x18\x02 \x03(\t\x12\x0f\n\x07metrics\x18\x03 \x03(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12\x0f\n\x07last_ms\x18\x06 \x01(\x03\x12\x12\n\npoints_max\x18\x07 \x01(\r\x12\x11\n\tlines_max\x18\x08 \x01(\r\"\xb0\x01\n\x10ReadHistoryReply\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x0f\n\x07step_ms\x18\x02 \x01(\x03\x12\x0e\n\x06points\x18\x03 \x01(\r\x12&\n\x05lines\x18\x04 \x03(\x0b\x32\x17.fairway.v1.HistoryLine\x12)\n\x06silent\x18\x05 \x03(\x0b\x32\x19.fairway.v1.SilentHistory\x12\x11\n\ttruncated\x18\x06 \x01(\x08\"q\n\x0bHistoryLine\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0e\n\x06tenant\x18\x03 \x01(\t\x12\r\n\x05nodes\x18\x04 \x03(\t\x12)\n\x06series\x18\x05 \x03(\x0b\x32\x19.fairway.v1.HistorySeries\"H\n\rHistorySeries\x12\x0e\n\x06metric\x18\x01 \x01(\t\x12\x0c\n\x04unit\x18\x02 \x01(\t\x12\x0c\n\x04mean\x18\x03 \x03(\x02\x12\x0b\n\x03max\x18\x04 \x03(\x02\"L\n\rSilentHistory\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x1d\n\x15summary_until_unix_ms\x18\x03 \x01(\x03\"E\n\x0bHistorySpan\x12\x12\n\nstart_tick\x18\x01 \x01(\x03\x12\x13\n\x0bwidth_ticks\x18\x02 \x01(\r\x12\r\n\x05\x63\x65lls\x18\x03 \x01(\r\"^\n\x0eHistoryExtract\x12%\n\x04span\x18\x01 \x01(\x0b\x32\x17.fairway.v1.HistorySpan\x12%\n\x05lines\x18\x02 \x03(\x0b\x32\x16.fairway.v1.PackedLine\"c\n\nPackedLine\x12%\n\x04kind\x18\x01 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x10\n\x08owner_id\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\x0e\n\x06series\x18\x04 \x01(\x0c\"\xd4\x01\n\x16ReadHostHistoryRequest\x12%\n\x04span\x18\x01 \x01(\x0b\x32\x17.fairway.v1.HistorySpan\x12%\n\x04kind\x18\x02 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x11\n\towner_ids\x18\x03 \x03(\t\x12\x0f\n\x07metrics\x18\x04 \x03(\t\x12\x12\n\nsummary_of\x18\x05 \x01(\t\x12\x11\n\tlines_max\x18\x06 \x01(\r\x12\r\n\x05parts\x18\x07 \x03(\t\x12\x12\n\nuntil_tick\x18\x08 \x01(\x03\"\xcc\x01\n\x14ReadHostHistoryReply\x12+\n\x07\x65xtract\x18\x01 \x01(\x0b\x32\x1a.fairway.v1.HistoryExtract\x12\x42\n\tsummaries\x18\x02 \x03(\x0b\x32/.fairway.v1.ReadHostHistoryReply.SummariesEntry\x12\x11\n\ttruncated\x18\x03 \x01(\x08\x1a\x30\n\x0eSummariesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"W\n\x12KeepSummaryRequest\x12+\n\x07\x65xtract\x18\x01 \x01(\x0b\x32\x1a.fairway.v1.HistoryExtract\x12\x14\n\x0c\x66ollows_tick\x18\x02 \x01(\x03\"&\n\x10KeepSummaryReply\x12\x12\n\nuntil_tick\x18\x01 \x01(\x03*\x86\x01\n\x0bHistoryKind\x12\x18\n\x14HISTORY_KIND_SERVICE\x10\x00\x12\x15\n\x11HISTORY_KIND_SLOT\x10\x01\x12\x15\n\x11HISTORY_KIND_HOST\x10\x02\x12\x16\n\x12HISTORY_KIND_ROUTE\x10\x03\x12\x17\n\x13HISTORY_KIND_VOLUME\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/history.proto\x12\nfairway.v1\"\xda\x01\n\x12ReadHistoryRequest\x12%\n\x04kind\x18\x01 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x0f\n\x07targets\x18\x02 \x03(\t\x12\x0f\n\x07metrics\x18\x03 \x03(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12\x0f\n\x07last_ms\x18\x06 \x01(\x03\x12\x12\n\npoints_max\x18\x07 \x01(\r\x12\x11\n\tlines_max\x18\x08 \x01(\r\x12\x15\n\rcurrent_hosts\x18\t \x01(\x08\"\xb0\x01\n\x10ReadHistoryReply\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x0f\n\x07step_ms\x18\x02 \x01(\x03\x12\x0e\n\x06points\x18\x03 \x01(\r\x12&\n\x05lines\x18\x04 \x03(\x0b\x32\x17.fairway.v1.HistoryLine\x12)\n\x06silent\x18\x05 \x03(\x0b\x32\x19.fairway.v1.SilentHistory\x12\x11\n\ttruncated\x18\x06 \x01(\x08\"q\n\x0bHistoryLine\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0e\n\x06tenant\x18\x03 \x01(\t\x12\r\n\x05nodes\x18\x04 \x03(\t\x12)\n\x06series\x18\x05 \x03(\x0b\x32\x19.fairway.v1.HistorySeries\"H\n\rHistorySeries\x12\x0e\n\x06metric\x18\x01 \x01(\t\x12\x0c\n\x04unit\x18\x02 \x01(\t\x12\x0c\n\x04mean\x18\x03 \x03(\x02\x12\x0b\n\x03max\x18\x04 \x03(\x02\"L\n\rSilentHistory\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x1d\n\x15summary_until_unix_ms\x18\x03 \x01(\x03\"E\n\x0bHistorySpan\x12\x12\n\nstart_tick\x18\x01 \x01(\x03\x12\x13\n\x0bwidth_ticks\x18\x02 \x01(\r\x12\r\n\x05\x63\x65lls\x18\x03 \x01(\r\"^\n\x0eHistoryExtract\x12%\n\x04span\x18\x01 \x01(\x0b\x32\x17.fairway.v1.HistorySpan\x12%\n\x05lines\x18\x02 \x03(\x0b\x32\x16.fairway.v1.PackedLine\"c\n\nPackedLine\x12%\n\x04kind\x18\x01 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x10\n\x08owner_id\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\x0e\n\x06series\x18\x04 \x01(\x0c\"\xd4\x01\n\x16ReadHostHistoryRequest\x12%\n\x04span\x18\x01 \x01(\x0b\x32\x17.fairway.v1.HistorySpan\x12%\n\x04kind\x18\x02 \x01(\x0e\x32\x17.fairway.v1.HistoryKind\x12\x11\n\towner_ids\x18\x03 \x03(\t\x12\x0f\n\x07metrics\x18\x04 \x03(\t\x12\x12\n\nsummary_of\x18\x05 \x01(\t\x12\x11\n\tlines_max\x18\x06 \x01(\r\x12\r\n\x05parts\x18\x07 \x03(\t\x12\x12\n\nuntil_tick\x18\x08 \x01(\x03\"\xcc\x01\n\x14ReadHostHistoryReply\x12+\n\x07\x65xtract\x18\x01 \x01(\x0b\x32\x1a.fairway.v1.HistoryExtract\x12\x42\n\tsummaries\x18\x02 \x03(\x0b\x32/.fairway.v1.ReadHostHistoryReply.SummariesEntry\x12\x11\n\ttruncated\x18\x03 \x01(\x08\x1a\x30\n\x0eSummariesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"W\n\x12KeepSummaryRequest\x12+\n\x07\x65xtract\x18\x01 \x01(\x0b\x32\x1a.fairway.v1.HistoryExtract\x12\x14\n\x0c\x66ollows_tick\x18\x02 \x01(\x03\"&\n\x10KeepSummaryReply\x12\x12\n\nuntil_tick\x18\x01 \x01(\x03*\x86\x01\n\x0bHistoryKind\x12\x18\n\x14HISTORY_KIND_SERVICE\x10\x00\x12\x15\n\x11HISTORY_KIND_SLOT\x10\x01\x12\x15\n\x11HISTORY_KIND_HOST\x10\x02\x12\x16\n\x12HISTORY_KIND_ROUTE\x10\x03\x12\x17\n\x13HISTORY_KIND_VOLUME\x10\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,32 +33,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._loaded_options = None
   _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._serialized_options = b'8\001'
-  _globals['_HISTORYKIND']._serialized_start=1499
-  _globals['_HISTORYKIND']._serialized_end=1633
+  _globals['_HISTORYKIND']._serialized_start=1522
+  _globals['_HISTORYKIND']._serialized_end=1656
   _globals['_READHISTORYREQUEST']._serialized_start=36
-  _globals['_READHISTORYREQUEST']._serialized_end=231
-  _globals['_READHISTORYREPLY']._serialized_start=234
-  _globals['_READHISTORYREPLY']._serialized_end=410
-  _globals['_HISTORYLINE']._serialized_start=412
-  _globals['_HISTORYLINE']._serialized_end=525
-  _globals['_HISTORYSERIES']._serialized_start=527
-  _globals['_HISTORYSERIES']._serialized_end=599
-  _globals['_SILENTHISTORY']._serialized_start=601
-  _globals['_SILENTHISTORY']._serialized_end=677
-  _globals['_HISTORYSPAN']._serialized_start=679
-  _globals['_HISTORYSPAN']._serialized_end=748
-  _globals['_HISTORYEXTRACT']._serialized_start=750
-  _globals['_HISTORYEXTRACT']._serialized_end=844
-  _globals['_PACKEDLINE']._serialized_start=846
-  _globals['_PACKEDLINE']._serialized_end=945
-  _globals['_READHOSTHISTORYREQUEST']._serialized_start=948
-  _globals['_READHOSTHISTORYREQUEST']._serialized_end=1160
-  _globals['_READHOSTHISTORYREPLY']._serialized_start=1163
-  _globals['_READHOSTHISTORYREPLY']._serialized_end=1367
-  _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._serialized_start=1319
-  _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._serialized_end=1367
-  _globals['_KEEPSUMMARYREQUEST']._serialized_start=1369
-  _globals['_KEEPSUMMARYREQUEST']._serialized_end=1456
-  _globals['_KEEPSUMMARYREPLY']._serialized_start=1458
-  _globals['_KEEPSUMMARYREPLY']._serialized_end=1496
+  _globals['_READHISTORYREQUEST']._serialized_end=254
+  _globals['_READHISTORYREPLY']._serialized_start=257
+  _globals['_READHISTORYREPLY']._serialized_end=433
+  _globals['_HISTORYLINE']._serialized_start=435
+  _globals['_HISTORYLINE']._serialized_end=548
+  _globals['_HISTORYSERIES']._serialized_start=550
+  _globals['_HISTORYSERIES']._serialized_end=622
+  _globals['_SILENTHISTORY']._serialized_start=624
+  _globals['_SILENTHISTORY']._serialized_end=700
+  _globals['_HISTORYSPAN']._serialized_start=702
+  _globals['_HISTORYSPAN']._serialized_end=771
+  _globals['_HISTORYEXTRACT']._serialized_start=773
+  _globals['_HISTORYEXTRACT']._serialized_end=867
+  _globals['_PACKEDLINE']._serialized_start=869
+  _globals['_PACKEDLINE']._serialized_end=968
+  _globals['_READHOSTHISTORYREQUEST']._serialized_start=971
+  _globals['_READHOSTHISTORYREQUEST']._serialized_end=1183
+  _globals['_READHOSTHISTORYREPLY']._serialized_start=1186
+  _globals['_READHOSTHISTORYREPLY']._serialized_end=1390
+  _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._serialized_start=1342
+  _globals['_READHOSTHISTORYREPLY_SUMMARIESENTRY']._serialized_end=1390
+  _globals['_KEEPSUMMARYREQUEST']._serialized_start=1392
+  _globals['_KEEPSUMMARYREQUEST']._serialized_end=1479
+  _globals['_KEEPSUMMARYREPLY']._serialized_start=1481
+  _globals['_KEEPSUMMARYREPLY']._serialized_end=1519
 # @@protoc_insertion_point(module_scope)

@@ -62,6 +62,7 @@ class ReadHistoryRequest(_message.Message):
     LAST_MS_FIELD_NUMBER: _builtins.int
     POINTS_MAX_FIELD_NUMBER: _builtins.int
     LINES_MAX_FIELD_NUMBER: _builtins.int
+    CURRENT_HOSTS_FIELD_NUMBER: _builtins.int
     kind: Global___HistoryKind.ValueType
     since_unix_ms: _builtins.int
     """0: last_ms before the end"""
@@ -73,6 +74,8 @@ class ReadHistoryRequest(_message.Message):
     """0: 240; from 2 to 1,500"""
     lines_max: _builtins.int
     """0: 100; a reply has at most 200,000 points in all"""
+    current_hosts: _builtins.bool
+    """for present use: asks only the hosts where the targets are now, and skips targets that do not exist"""
     @_builtins.property
     def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names or ids of apps, services, tasks, hosts or volumes; none: all"""
@@ -92,10 +95,11 @@ class ReadHistoryRequest(_message.Message):
         last_ms: _builtins.int = ...,
         points_max: _builtins.int = ...,
         lines_max: _builtins.int = ...,
+        current_hosts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "last_ms", b"last_ms", "lines_max", b"lines_max", "metrics", b"metrics", "points_max", b"points_max", "since_unix_ms", b"since_unix_ms", "targets", b"targets", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_hosts", b"current_hosts", "kind", b"kind", "last_ms", b"last_ms", "lines_max", b"lines_max", "metrics", b"metrics", "points_max", b"points_max", "since_unix_ms", b"since_unix_ms", "targets", b"targets", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ import pytest
 
 from daemon.monitoring.history import gathering
 from daemon.monitoring.history.archive import Archive
+from proto.history_pb2 import ReadHistoryRequest
 from proto.objects_pb2 import App
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.site import APP, WEB
@@ -194,3 +195,28 @@ def test_bad_questions_are_refused(make_cluster: Callable[..., Cluster]) -> None
     ]:
         refused = cluster.fairway("stats", *arguments.split(), ok=False)
         assert refused.returncode and message in refused.stderr
+
+
+def test_present_use_asks_only_the_current_hosts_and_skips_what_is_gone(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, read = [], Archive._read
+    monkeypatch.setattr(Archive, "_read", lambda self, request: asked.append(self) or read(self, request))
+    cluster = make_cluster(hosts=1, workers=2)
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=1))
+    use(cluster, 100, 60)
+    (app,), (task,) = cluster.store.table(App), cluster.serving(WEB)
+    for target in (app.meta.id, task.service_id):
+        asked.clear()
+        request = ReadHistoryRequest(targets=["gone", target], metrics=["memory"], last_ms=45_000, current_hosts=True)
+        (line,) = cluster.call(cluster.control().ReadHistory, request).lines
+        assert (line.id, line.series[0].mean[-1], len(asked)) == (task.service_id, 100 * MIB, 1)
+    assert not cluster.call(
+        cluster.control().ReadHistory, ReadHistoryRequest(targets=["gone"], current_hosts=True)
+    ).lines
+
+    add_tenant(cluster, "blue")
+    anna = add_account(cluster, "anna", grant("viewer", "blue")).control()
+    request = ReadHistoryRequest(targets=[app.meta.id, task.service_id], current_hosts=True)
+    assert not cluster.call(anna.ReadHistory, request).lines

@@ -53,7 +53,9 @@ class Gatherer:
 
     async def answer(self, question: HistoryQuery) -> history.ReadHistoryReply:
         gathering = _Gathering(self._voter, question)
-        if question.owners:
+        if question.current_hosts:
+            await gathering.ask(question.node_ids)
+        elif question.owners:
             await self._ask_hosts(question, gathering)
             await gathering.ask_replicas()
         return await trio.to_thread.run_sync(gathering.reply)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 
 from daemon.monitoring.history.encoding import CELLS_MAX, pack_span
 from daemon.monitoring.history.series import (
@@ -34,6 +35,8 @@ REPLY_POINTS_MAX = 200_000
 FINER_POINTS_MAX = 100_000  # from all hosts together
 TARGETS_MAX = 1_000
 
+_Target = objects.Node | objects.Volume | objects.Service
+
 
 @dataclass(frozen=True)
 class Owner:
@@ -55,6 +58,7 @@ class HistoryQuery:
     truncated: bool
     node_ids: frozenset[str]  # where the owners are now
     all_tenants: bool
+    current_hosts: bool  # only `node_ids` are asked
 
     def for_hosts(self) -> history.ReadHostHistoryRequest:
         slots = [owner.parts for owner in self.owners.values()]
@@ -97,7 +101,7 @@ def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
     span, until_tick = span_of(request, now_unix_ms)
     lines_max = min(request.lines_max or LINES, REPLY_POINTS_MAX // (len(metrics) * span.cells))
     owners: dict[str, Owner] = {}
-    for stored, slot in _targets(store, request.kind, request.targets):
+    for stored, slot in _targets(store, request):
         if isinstance(stored, objects.Node):
             owners[stored.meta.id] = Owner(stored.meta.name, "")
             continue
@@ -107,8 +111,18 @@ def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
         owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
     chosen = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
     node_ids = frozenset(_current_node_ids(store, request.kind, chosen)) - {""}
+    truncated = len(owners) > lines_max
     return HistoryQuery(
-        request.kind, span, until_tick, metrics, chosen, lines_max, len(owners) > lines_max, node_ids, all_tenants
+        request.kind,
+        span,
+        until_tick,
+        metrics,
+        chosen,
+        lines_max,
+        truncated,
+        node_ids,
+        all_tenants,
+        request.current_hosts,
     )
 
 
@@ -137,43 +151,55 @@ def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span
     return next((span for span in spans if span.cells <= points), spans[-1]), end
 
 
-def _targets(
-    store: Store, kind: int, targets: Sequence[str]
-) -> Iterator[tuple[objects.Node | objects.Volume | objects.Service, str]]:
+def _targets(store: Store, request: history.ReadHistoryRequest) -> Iterator[tuple[_Target, str]]:
     """Yields each target object with the slot that was named, or with ""."""
-    if kind == history.HISTORY_KIND_HOST:
-        nodes = [lookup.find_node(store, each) for each in targets] if targets else store.table(objects.Node)
-        yield from ((node, "") for node in nodes)
+    kind = request.kind
+    if kind == history.HISTORY_KIND_HOST and not request.targets:
+        yield from ((node, "") for node in store.table(objects.Node))
         return
     apps = {word for app in store.table(objects.App) for word in (app.meta.name, app.meta.id)}
-    for target in dict.fromkeys(targets or [""]):
-        if target in apps or not target:
-            app = lookup.find_app(store, target) if target else None
-            yield from ((each, "") for each in _owners(store, kind) if app is None or _is_of(app, each))
-        elif kind == history.HISTORY_KIND_VOLUME:
-            yield lookup.find_volume(store, target), ""
-        else:
-            service, slot = _service_and_slot(store, target)
-            if slot and kind != history.HISTORY_KIND_SLOT:
-                raise Refused(f"{target!r} is a task; ask for the history of slots, or name its service")
-            yield service, slot
+    owners = cache(partial(_owners_by_app, store, kind))
+    for target in dict.fromkeys(request.targets or [""]):
+        try:
+            if kind != history.HISTORY_KIND_HOST and (target in apps or not target):
+                by_app = owners()
+                app = (store.get(objects.App, target) or lookup.find_app(store, target)) if target else None
+                keys = [(tenant_of(app), app.meta.name)] if app is not None else by_app
+                yield from ((each, "") for key in keys for each in by_app.get(key, ()))
+            else:
+                yield _one_target(store, kind, target)
+        except Refused as refusal:
+            if refusal.kind is not Kind.NOT_FOUND or not request.current_hosts:
+                raise
 
 
-def _owners(store: Store, kind: int) -> Sequence[objects.Service | objects.Volume]:
+def _one_target(store: Store, kind: int, target: str) -> tuple[_Target, str]:
+    if kind == history.HISTORY_KIND_HOST:
+        return lookup.find_node(store, target), ""
     if kind == history.HISTORY_KIND_VOLUME:
-        return list(store.table(objects.Volume))
-    routed = kind == history.HISTORY_KIND_ROUTE
-    return [each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed]
+        return lookup.find_volume(store, target), ""
+    service, slot = _service_and_slot(store, target)
+    if slot and kind != history.HISTORY_KIND_SLOT:
+        raise Refused(f"{target!r} is a task; ask for the history of slots, or name its service")
+    return service, slot
 
 
-def _is_of(app: objects.App, stored: objects.Service | objects.Volume) -> bool:
-    return stored.app == app.meta.name and tenant_of(stored) == tenant_of(app)
+def _owners_by_app(store: Store, kind: int) -> dict[tuple[str, str], list[_Target]]:
+    """Returns the services or volumes that can have this kind of history, by tenant and app."""
+    owners: Iterable[objects.Service | objects.Volume] = store.table(objects.Volume)
+    if kind != history.HISTORY_KIND_VOLUME:
+        routed = kind == history.HISTORY_KIND_ROUTE
+        owners = (each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed)
+    found: dict[tuple[str, str], list[_Target]] = {}
+    for each in owners:
+        found.setdefault((tenant_of(each), each.app), []).append(each)
+    return found
 
 
 def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
     """Resolves `target` to a service and a slot or "". A slot has history even after its tasks are deleted."""
     try:
-        return lookup.find_service(store, target), ""
+        return store.get(objects.Service, target) or lookup.find_service(store, target), ""
     except Refused as refusal:
         if refusal.kind is not Kind.NOT_FOUND:
             raise
