@@ -260,6 +260,8 @@ class NodeSummary(_message.Message):
     CPU_RESERVED_MILLIS_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     MEMORY_RESERVED_BYTES_FIELD_NUMBER: _builtins.int
+    MACHINE_CPU_MILLIS_FIELD_NUMBER: _builtins.int
+    MACHINE_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     role: _nodes_pb2.NodeRole.ValueType
     state: _nodes_pb2.NodeState.ValueType
     state_since_unix_ms: _builtins.int
@@ -274,6 +276,9 @@ class NodeSummary(_message.Message):
     cpu_reserved_millis: _builtins.int
     memory_bytes: _builtins.int
     memory_reserved_bytes: _builtins.int
+    machine_cpu_millis: _builtins.int
+    """this and the next are what it has, whatever tasks may reserve; 0: not known"""
+    machine_memory_bytes: _builtins.int
     def __init__(
         self,
         *,
@@ -290,10 +295,12 @@ class NodeSummary(_message.Message):
         cpu_reserved_millis: _builtins.int = ...,
         memory_bytes: _builtins.int = ...,
         memory_reserved_bytes: _builtins.int = ...,
+        machine_cpu_millis: _builtins.int = ...,
+        machine_memory_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "availability", b"availability", "cpu_millis", b"cpu_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "fairway_version", b"fairway_version", "leader", b"leader", "memory_bytes", b"memory_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "role", b"role", "state", b"state", "state_since_unix_ms", b"state_since_unix_ms", "task_count", b"task_count", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "availability", b"availability", "cpu_millis", b"cpu_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "fairway_version", b"fairway_version", "leader", b"leader", "machine_cpu_millis", b"machine_cpu_millis", "machine_memory_bytes", b"machine_memory_bytes", "memory_bytes", b"memory_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "role", b"role", "state", b"state", "state_since_unix_ms", b"state_since_unix_ms", "task_count", b"task_count", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -308,12 +315,17 @@ class AppSummary(_message.Message):
     READY_FIELD_NUMBER: _builtins.int
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     UPDATED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    URLS_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     wanted: _builtins.int
     """tasks of services that run all the time"""
     ready: _builtins.int
     job_count: _builtins.int
     updated_unix_ms: _builtins.int
+    @_builtins.property
+    def urls(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceUrl]:
+        """routes before ports; at most 20"""
+
     def __init__(
         self,
         *,
@@ -322,14 +334,40 @@ class AppSummary(_message.Message):
         ready: _builtins.int = ...,
         job_count: _builtins.int = ...,
         updated_unix_ms: _builtins.int = ...,
+        urls: _abc.Iterable[Global___ServiceUrl] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_count", b"job_count", "ready", b"ready", "service_count", b"service_count", "updated_unix_ms", b"updated_unix_ms", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_count", b"job_count", "ready", b"ready", "service_count", b"service_count", "updated_unix_ms", b"updated_unix_ms", "urls", b"urls", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AppSummary: _TypeAlias = AppSummary  # noqa: Y015
+
+@_typing.final
+class ServiceUrl(_message.Message):
+    """of a route or a published port"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    URL_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    url: _builtins.str
+    """"https://shop.example.com/cart", "https://*.example.com", "tcp://10.0.0.1:5432" """
+    service: _builtins.str
+    def __init__(
+        self,
+        *,
+        url: _builtins.str = ...,
+        service: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceUrl: _TypeAlias = ServiceUrl  # noqa: Y015
 
 @_typing.final
 class ServiceSummary(_message.Message):
@@ -349,6 +387,11 @@ class ServiceSummary(_message.Message):
     FAILED_TASK_ID_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     UPDATED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    URLS_FIELD_NUMBER: _builtins.int
+    COMPLETED_FIELD_NUMBER: _builtins.int
+    RESTART_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    MEMORY_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
     kind: _objects_pb2.ServiceKind.ValueType
     image: _builtins.str
     wanted: _builtins.int
@@ -365,9 +408,21 @@ class ServiceSummary(_message.Message):
     failed_task_id: _builtins.str
     """with a problem: the task whose log most likely explains it"""
     updated_unix_ms: _builtins.int
+    completed: _builtins.int
+    """tasks that have succeeded and are not restarted; not among `wanted`"""
+    restart_count: _builtins.int
+    """after failures of this generation, as far as the stored tasks tell; 0 for a job"""
+    failed_unix_ms: _builtins.int
+    """of the last of those failures"""
+    memory_limit_bytes: _builtins.int
+    """of each task; 0: none"""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.PortSpec]:
         """the published ones"""
+
+    @_builtins.property
+    def urls(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceUrl]:
+        """as of an app"""
 
     def __init__(
         self,
@@ -386,10 +441,15 @@ class ServiceSummary(_message.Message):
         failed_task_id: _builtins.str = ...,
         ports: _abc.Iterable[_objects_pb2.PortSpec] | None = ...,
         updated_unix_ms: _builtins.int = ...,
+        urls: _abc.Iterable[Global___ServiceUrl] | None = ...,
+        completed: _builtins.int = ...,
+        restart_count: _builtins.int = ...,
+        failed_unix_ms: _builtins.int = ...,
+        memory_limit_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_task_id", b"failed_task_id", "generation", b"generation", "image", b"image", "kind", b"kind", "last_run", b"last_run", "ports", b"ports", "ready", b"ready", "removing", b"removing", "rollout", b"rollout", "rollout_message", b"rollout_message", "running", b"running", "updated", b"updated", "updated_unix_ms", b"updated_unix_ms", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed", b"completed", "failed_task_id", b"failed_task_id", "failed_unix_ms", b"failed_unix_ms", "generation", b"generation", "image", b"image", "kind", b"kind", "last_run", b"last_run", "memory_limit_bytes", b"memory_limit_bytes", "ports", b"ports", "ready", b"ready", "removing", b"removing", "restart_count", b"restart_count", "rollout", b"rollout", "rollout_message", b"rollout_message", "running", b"running", "updated", b"updated", "updated_unix_ms", b"updated_unix_ms", "urls", b"urls", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -468,6 +528,26 @@ Global___TaskSummary: _TypeAlias = TaskSummary  # noqa: Y015
 class VolumeSummary(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class CopyNodesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     POOL_FIELD_NUMBER: _builtins.int
@@ -476,6 +556,13 @@ class VolumeSummary(_message.Message):
     SNAPSHOT_COUNT_FIELD_NUMBER: _builtins.int
     MOVING_FIELD_NUMBER: _builtins.int
     REMOVING_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
+    BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    BACKUP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    COPY_NODES_FIELD_NUMBER: _builtins.int
+    CAN_GROW_FIELD_NUMBER: _builtins.int
+    CAN_SNAPSHOT_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """name; empty until a task needs it"""
     node_id: _builtins.str
@@ -485,6 +572,23 @@ class VolumeSummary(_message.Message):
     snapshot_count: _builtins.int
     moving: _builtins.bool
     removing: _builtins.bool
+    full: _builtins.bool
+    """a file system is full before its files have `size_bytes`"""
+    backup_target: _builtins.str
+    """empty: it has no backup policy"""
+    backup_unix_ms: _builtins.int
+    """of the last backup that succeeded; 0: none"""
+    can_grow: _builtins.bool
+    """this and the next go by its driver; a CSI plugin may still refuse"""
+    can_snapshot: _builtins.bool
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of its own app that mount it"""
+
+    @_builtins.property
+    def copy_nodes(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """id -> name, of the hosts with a copy"""
+
     def __init__(
         self,
         *,
@@ -496,10 +600,17 @@ class VolumeSummary(_message.Message):
         snapshot_count: _builtins.int = ...,
         moving: _builtins.bool = ...,
         removing: _builtins.bool = ...,
+        full: _builtins.bool = ...,
+        backup_target: _builtins.str = ...,
+        backup_unix_ms: _builtins.int = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        copy_nodes: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        can_grow: _builtins.bool = ...,
+        can_snapshot: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy_count", b"copy_count", "moving", b"moving", "node", b"node", "node_id", b"node_id", "pool", b"pool", "removing", b"removing", "size_bytes", b"size_bytes", "snapshot_count", b"snapshot_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "backup_unix_ms", b"backup_unix_ms", "can_grow", b"can_grow", "can_snapshot", b"can_snapshot", "copy_count", b"copy_count", "copy_nodes", b"copy_nodes", "full", b"full", "moving", b"moving", "node", b"node", "node_id", b"node_id", "pool", b"pool", "removing", b"removing", "services", b"services", "size_bytes", b"size_bytes", "snapshot_count", b"snapshot_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -620,7 +731,7 @@ class Overview(_message.Message):
 
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.Event]:
-        """of the last hour, newest first, without the routine of tasks; at most 50"""
+        """of the last hour, newest first, without the routine of tasks; at most 150"""
 
     def __init__(
         self,

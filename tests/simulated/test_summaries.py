@@ -8,6 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
+from daemon.network.ingress import validation
+from daemon.network.ingress.plan import ProxyView
 from proto.control_pb2 import ListTasksRequest
 from proto.process.grpc_trio import call
 from proto.rules.task_listings import whole_listings
@@ -15,6 +17,7 @@ from proto.summaries_pb2 import GetOverviewRequest, Problem, Summary, WatchReply
 from proto.summaries_pb2 import SummaryQuery as Query
 from proto.tenants_api_pb2 import ListTenantsRequest
 from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.backups import add_target
 from tests.simulated.world.cluster import Cluster
 
 SHOP = """
@@ -28,6 +31,26 @@ BLOG = """
 name: blog
 services:
   web: {image: "static-web:1", init: true, command: [sh, -c, "%s"], labels: {a: b}}
+"""
+MIGRATION = '  migrate: {image: "static-web:1", command: [sh, -c, "exit 0"], restart: "no"}\n'
+SITE = """
+name: site
+services:
+  db: {image: "static-web:1", init: true, ports: ["15432:5432", "5353:53/udp", "127.0.0.1:6379:6379"]}
+  web:
+    image: static-web:1
+    init: true
+    ports: ["8080:8000"]
+    x-fairway:
+      http:
+        port: 8000
+        routes:
+          - {hosts: old.test, redirect: {host: example.test}}
+          - {hosts: example.test, tls: {issuer: cluster}}
+          - {hosts: example.test, path: /api}
+          - {hosts: example.test, path_pattern: "/v[0-9]+"}
+          - {hosts: "*.example.test"}
+          - {path: /status}
 """
 
 
@@ -197,3 +220,52 @@ def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster,
     cluster.wait(lambda: isinstance(replies[-1], grpc.aio.AioRpcError), "it says that it is cut off", 15)
     assert replies[-1].code() == grpc.StatusCode.UNAVAILABLE
     cluster.make_whole()
+
+
+def test_rows_have_the_urls_of_routes_and_ports(alone: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(validation, "refusal", lambda *_: "")  # a simulation has no Envoy to ask
+    monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
+    alone.deploy(SHOP.replace("11", "1"))
+    alone.deploy(SITE, "--detach")
+    address = all_rows(alone, kind="KIND_NODE")[0].node.address
+    shop, site = all_rows(alone, kind="KIND_APP")
+    assert not shop.app_summary.urls
+    assert [(each.service, each.url) for each in site.app_summary.urls] == [
+        ("web", "https://example.test"),
+        ("web", "https://example.test/api"),
+        ("web", "http://*.example.test"),
+        ("web", f"http://{address}/status"),
+        ("db", f"tcp://{address}:15432"),
+        ("db", f"udp://{address}:5353"),
+        ("db", "tcp://127.0.0.1:6379"),
+        ("web", f"http://{address}:8080"),
+        ("web", "http://old.test"),
+    ]
+    db, _web = all_rows(alone, kind="KIND_SERVICE", app="site")
+    assert list(db.service.urls) == [each for each in site.app_summary.urls if each.service == "db"]
+
+
+def test_a_service_row_tells_restarts_and_completion(alone: Cluster) -> None:
+    alone.deploy(BLOG % "sleep 1; exit 3" + MIGRATION, "--detach")
+    alone.wait_stored(lambda: [task.attempt for task in alone.tasks("blog/web")][-1:] == [5], "it keeps failing")
+    migrate, web = (row.service for row in all_rows(alone, kind="KIND_SERVICE"))
+    assert (migrate.wanted, migrate.completed, migrate.restart_count) == (0, 1, 0)
+    last_failure_unix_ms = max(task.status.finished_unix_ms for task in alone.tasks("blog/web"))
+    assert (web.completed, web.restart_count, web.failed_unix_ms) == (0, 5, last_failure_unix_ms)
+    alone.deploy(BLOG % "sleep infinity")
+    assert all_rows(alone, kind="KIND_SERVICE", service="web")[0].service.restart_count == 0
+    alone.fairway("rm", "blog")
+
+
+def test_a_volume_row_tells_its_backup_its_users_and_what_it_can_do(alone: Cluster) -> None:
+    add_target(alone)
+    sized = "{driver: image, x-fairway: {size: 64m, backup: {to: offsite}}}"
+    text = SHOP.replace("11", "1").replace('"data:/data"', '"data:/data", "files:/files"')
+    alone.deploy(text.replace("{data: {}}", f"{{data: {sized}, files: {{}}}}"))
+    data, files = (row.volume for row in all_rows(alone, kind="KIND_VOLUME"))
+    assert (data.backup_target, data.backup_unix_ms, data.can_grow, data.can_snapshot) == ("offsite", 0, True, False)
+    assert (files.backup_target, files.can_grow, list(files.services)) == ("", False, ["db"])
+    alone.fairway("volume", "backup", "shop/data")
+    vera = add_account(alone, "vera", grant("viewer", "default", "shop")).control()
+    row = all_rows(alone, vera, kind="KIND_VOLUME")[0]
+    assert row.volume.backup_unix_ms > row.created_unix_ms - 1000

@@ -11,6 +11,8 @@ from daemon.monitoring.health.problems import Health
 from daemon.monitoring.summaries.problems import RowProblems
 from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
 from daemon.monitoring.summaries.tallies import Tallies, task_problem
+from daemon.monitoring.summaries.urls import Urls
+from daemon.monitoring.summaries.volumes import volume_summary
 from daemon.monitoring.summaries.yielding import Yielder
 from daemon.network.ingress.listing import list_routes
 from daemon.network.ingress.route_names import RouteNames
@@ -37,7 +39,7 @@ class ListBuilder:
     def __init__(self, store: Store, tallies: Tallies, health: Health, leader_id: str) -> None:
         self.store, self.tallies, self.leader_id = store, tallies, leader_id
         self.problems = RowProblems(store, health)
-        self._tasks = unfiltered(store).table(objects.Task)
+        self._tasks, self._urls = unfiltered(store).table(objects.Task), Urls(store)
 
     @cached_property
     def services(self) -> dict[str, objects.Service]:
@@ -212,6 +214,8 @@ class ListBuilder:
             cpu_reserved_millis=sum(each.cpu_reserved_millis for each in reserved),
             memory_bytes=node.description.memory_bytes,
             memory_reserved_bytes=sum(each.memory_reserved_bytes for each in reserved),
+            machine_cpu_millis=node.description.machine_cpu_millis,
+            machine_memory_bytes=node.description.machine_memory_bytes,
         )
         return self._row_with_health(node, node=details)
 
@@ -224,6 +228,7 @@ class ListBuilder:
             ready=sum(tally.ready for tally in tallies),
             job_count=len(services) - len(tallies),
             updated_unix_ms=app.meta.updated_unix_ms,
+            urls=self._urls.of(services),
         )
         parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
         found = filter(None, map(self.problems.worst, parts))
@@ -248,6 +253,11 @@ class ListBuilder:
             failed_task_id=problem.task.meta.id if problem and problem.task else "",
             ports=[port for port in service.spec.ports if port.published],
             updated_unix_ms=service.meta.updated_unix_ms,
+            urls=self._urls.of([service]),
+            completed=tally.completed,
+            restart_count=tally.restart_count,
+            failed_unix_ms=tally.failed_unix_ms,
+            memory_limit_bytes=service.spec.resources.memory_limit_bytes,
         )
         return self._row_with_health(service, service=details)
 
@@ -275,17 +285,7 @@ class ListBuilder:
         return _row(task, task_problem(task), task=details)
 
     def _volume_row(self, volume: objects.Volume) -> Summary:
-        details = summaries.VolumeSummary(
-            node=self._node_name(volume.node_id),
-            node_id=volume.node_id,
-            pool=volume.pool,
-            size_bytes=volume.size_bytes,
-            copy_count=len(volume.copies),
-            snapshot_count=len(volume.snapshots),
-            moving=volume.HasField("move"),
-            removing=volume.removing,
-        )
-        return self._row_with_health(volume, volume=details)
+        return self._row_with_health(volume, volume=volume_summary(self.store, volume, self._node_name))
 
 
 def _route_row(view: RouteView) -> Summary:

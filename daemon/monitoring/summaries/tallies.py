@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, done_well, end_reason, ended, is_history, serving, succeeded
+from daemon.state.tasks import alive, done_well, end_reason, ended, is_history, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -24,6 +25,9 @@ class Tally:
     task_count: int = 0
     history_count: int = 0
     troubled_count: int = 0
+    completed: int = 0
+    restart_count: int = 0
+    failed_unix_ms: int = 0
 
 
 class Tallies:
@@ -70,7 +74,22 @@ def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
                 continue
         tally.history_count += is_history(task)
         tally.troubled_count += bool(task_problem(task))
+        tally.completed += wanted(task) and done_well(task)
+    if tally.history_count and not is_job(service.spec):
+        _count_restarts(tally, [task for task in tasks if task.generation == generation])
     return tally
+
+
+def _count_restarts(tally: Tally, tasks: Sequence[objects.Task]) -> None:
+    """A slot keeps only a few ended tasks, but `attempt` counts all of its failures in a row."""
+    failed = [task for task in tasks if is_history(task) and _has_failed(task)]
+    counts = Counter(task.slot for task in failed)
+    tally.restart_count = sum(
+        max(task.attempt, counts[task.slot]) for task in tasks if wanted(task) and counts[task.slot]
+    )
+    tally.failed_unix_ms = max(
+        (task.status.finished_unix_ms or task.meta.updated_unix_ms for task in failed), default=0
+    )
 
 
 def task_problem(task: objects.Task) -> str:

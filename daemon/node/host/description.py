@@ -40,6 +40,8 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
         fairway_version=fairway_version(),
         cpu_millis=cpu_millis,
         memory_bytes=memory_bytes,
+        machine_cpu_millis=(os.cpu_count() or 0) * 1000,
+        machine_memory_bytes=total_memory_bytes(root),
         lacks=network_features.lacking(config.network.host_network_allowed),
         runtimes=installed(config.containerd.runtimes),
         permissions=own_permissions(config),
@@ -88,7 +90,13 @@ def operating_system(root: Path = _ROOT) -> str:
 
 
 def reservable_memory_bytes(root: Path = _ROOT) -> int:
-    """Returns MemTotal of proc_meminfo(5) minus a system reserve of 5%, at most 256 MiB. Returns 0 if unknown."""
+    """Returns the total memory minus a system reserve of 5%, at most 256 MiB. Returns 0 if unknown."""
+    total_bytes = total_memory_bytes(root)
+    return total_bytes - min(MEMORY_RESERVE_BYTES_MAX, round(total_bytes * MEMORY_RESERVE_FRACTION))
+
+
+def total_memory_bytes(root: Path = _ROOT) -> int:
+    """Returns MemTotal of proc_meminfo(5), or 0 if it is unknown."""
     try:
         lines = (root / "proc/meminfo").read_text().splitlines()
     except OSError:
@@ -96,8 +104,7 @@ def reservable_memory_bytes(root: Path = _ROOT) -> int:
     for line in lines:
         words = line.split()
         if len(words) >= 2 and words[0] == "MemTotal:" and words[1].isdecimal():
-            total_bytes = int(words[1]) * 1024
-            return total_bytes - min(MEMORY_RESERVE_BYTES_MAX, round(total_bytes * MEMORY_RESERVE_FRACTION))
+            return int(words[1]) * 1024
     return 0
 
 

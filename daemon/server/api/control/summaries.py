@@ -29,7 +29,7 @@ from proto.summaries_pb2 import SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 
 QUERIES_MAX = 8
-CHANGES_MAX = 50
+CHANGES_MAX = 150  # events; one deploy makes a dozen
 CHANGES_AGE_MS = 3_600_000
 REPLY_INTERVAL_S_MIN = 0.5
 REST_FACTOR = 4  # after a poll, a watch sleeps this many times as long; busy watches slow each other down

@@ -16,6 +16,7 @@ from daemon.node.host.description import (
     describe_host,
     operating_system,
     reservable_memory_bytes,
+    total_memory_bytes,
 )
 from daemon.node.identity import tokens
 from daemon.node.identity.authority import open_authority
@@ -266,6 +267,7 @@ def test_a_host_is_read_from_its_files(tmp_path: Path) -> None:
         (tmp_path / name).write_text(text)
     assert operating_system(tmp_path) == "Debian GNU/Linux 12 (bookworm)"
     assert reservable_memory_bytes(tmp_path) == 16_000_000 * 1024 - (256 << 20)
+    assert total_memory_bytes(tmp_path) == 16_000_000 * 1024
     assert cgroup_version(tmp_path) == "v2"
     (tmp_path / "sys/fs/cgroup/cgroup.controllers").write_text("\n")
     assert cgroup_version(tmp_path) == "v1"

@@ -1,0 +1,85 @@
+"""Lists the URLs at which clients outside the cluster reach services. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+
+from daemon.state.tasks import serving
+from proto import objects_pb2 as objects
+from proto.summaries_pb2 import ServiceUrl
+from raft.store import Store
+from spec.http.routes import forwards
+from spec.http.service import HTTP_PORT, HTTPS_PORT, INGRESS_LABEL
+
+URLS_MAX = 20  # of one row
+_SCHEME_BY_USUAL_PORT = {**dict.fromkeys((80, 3000, 5000, 8000, 8080), "http"), 443: "https", 8443: "https"}
+_DEFAULT_PORTS = {("http", HTTP_PORT), ("https", HTTPS_PORT)}
+
+
+class Urls:
+    """Builds URLs for one reply. It reads only the services that are asked about, and the hosts at most once."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def of(self, services: Iterable[objects.Service]) -> list[ServiceUrl]:
+        """Returns routes that lead to tasks, then published ports, then routes that the proxy answers itself."""
+        found: dict[str, tuple[int, str]] = {}
+        for service in sorted((each for each in services if not each.removing), key=lambda each: each.meta.name):
+            for rank, url in (*self._of_routes(service), *((1, url) for url in self._of_ports(service))):
+                found.setdefault(url, (rank, service.meta.name))
+        first = sorted(found, key=lambda url: found[url][0])[:URLS_MAX]
+        return [ServiceUrl(url=url, service=found[url][1]) for url in first]
+
+    @cached_property
+    def _any_address(self) -> str:
+        """Returns the address of a ready host, if possible of one that serves routes and has a public address."""
+        ready = (node for node in self._store.table(objects.Node) if node.state == objects.NODE_STATE_READY)
+        return _address(min(ready, key=_preference, default=None))
+
+    def _of_routes(self, service: objects.Service) -> Iterator[tuple[int, str]]:
+        """If only another service gives a name its TLS, the URL has `http`, which the proxy redirects."""
+        routes = service.spec.http.routes
+        secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
+        for route in (each for each in routes if not each.path_pattern):
+            path = (route.exact_path or route.path).removeprefix("/")
+            for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
+                if route.HasField("tcp"):
+                    yield 1, f"tls://{host}:{HTTPS_PORT}"
+                else:
+                    url = f"{'https' if host in secured else 'http'}://{host}{'/' if path else ''}{path}"
+                    yield 0 if forwards(route) else 2, url
+
+    def _of_ports(self, service: objects.Service) -> Iterator[str]:
+        spec = service.spec
+        for port in (each for each in spec.ports if each.published):
+            scheme = port.protocol
+            if scheme == "tcp":
+                scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
+            number = "" if (scheme, port.published) in _DEFAULT_PORTS else f":{port.published}"
+            if address := self._address_of(service, port):
+                yield f"{scheme}://{_bracketed(address)}{number}"
+
+    def _address_of(self, service: objects.Service, port: objects.PortSpec) -> str:
+        if port.host_ip not in ("", "0.0.0.0", "::"):  # noqa: S104 - nothing is bound here
+            return port.host_ip
+        if service.spec.floating_addresses:
+            return service.spec.floating_addresses[0].partition("/")[0]
+        if port.mode != objects.PortSpec.MODE_HOST:
+            return self._any_address
+        tasks = filter(serving, self._store.table(objects.Task).by("service", service.meta.id))
+        task = min(tasks, key=lambda each: each.slot, default=None)
+        return _address(self._store.get(objects.Node, task.node_id)) if task is not None else ""
+
+
+def _preference(node: objects.Node) -> tuple[bool, bool, int]:
+    return node.meta.labels.get(INGRESS_LABEL) == "false", not node.public_address, node.network.ordinal
+
+
+def _address(node: objects.Node | None) -> str:
+    return (node.public_address or node.address) if node is not None else ""
+
+
+def _bracketed(address: str) -> str:
+    return f"[{address}]" if ":" in address else address

@@ -1,0 +1,39 @@
+"""Summarises a volume: its place, its backups, who mounts it, and what can be done to it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.state.tasks import named_volumes
+from daemon.state.volume_group import spec_for
+from proto import objects_pb2 as objects
+from proto.summaries_pb2 import VolumeSummary
+from raft.store import Store
+from spec.volumes.storage import Can, capabilities
+
+
+def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
+    """`store` is the caller's view."""
+    able = capabilities(volume.storage) if volume.node_id else Can(0)
+    services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
+    return VolumeSummary(
+        node=node_name(volume.node_id),
+        node_id=volume.node_id,
+        pool=volume.pool,
+        size_bytes=volume.size_bytes,
+        full=volume.full,
+        copy_count=len(volume.copies),
+        copy_nodes={copy.node_id: node_name(copy.node_id) for copy in volume.copies},
+        snapshot_count=len(volume.snapshots),
+        moving=volume.HasField("move"),
+        removing=volume.removing,
+        backup_target=volume.backup.target,
+        backup_unix_ms=volume.backup_status.good.snapshot.unix_ms,
+        services=sorted(each.meta.name for each in services if _mounts(each, volume)),
+        can_grow=Can.GROW in able,
+        can_snapshot=Can.SNAPSHOT in able,
+    )
+
+
+def _mounts(service: objects.Service, volume: objects.Volume) -> bool:
+    return volume.meta.name in named_volumes(spec_for(service, volume))
