@@ -13,6 +13,10 @@ export function cores(millis: Integer): string {
   return String(Number((Number(millis) / 1000).toFixed(2)));
 }
 
+export function percent(share: number): string {
+  return `${rounded(share * 100)}%`;
+}
+
 export function duration(ms: Integer): string {
   const seconds = Math.max(Math.floor(Number(ms) / 1000), 0);
   if (seconds < 60) return `${seconds} s`;

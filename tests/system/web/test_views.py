@@ -103,7 +103,7 @@ def test_hosts(user: User, cluster: Cluster) -> None:
 
 def test_apps_and_services(user: User) -> None:
     page = user.open("/apps")
-    expect(row(page, "store")).to_contain_text("Degraded")
+    expect(row(page, "store")).to_contain_text("Down")  # as `fairway ls` says: the worst state of its services
     follow(page, "store")
     expect(row(page, "store/web")).to_contain_text("2/2")
     follow(page, "Services")
@@ -136,7 +136,8 @@ def test_routes_and_volumes(user: User) -> None:
     follow(page, "Volumes")
     expect(row(page, "store/data")).to_contain_text("host-")
     follow(page, "store/data")
-    expect(page.get_by_role("region", name="State")).to_contain_text("host-")
+    expect(page.get_by_role("region", name="Backups")).to_contain_text("This volume is not backed up")
+    expect(page.get_by_role("main")).to_contain_text("host-")
 
 
 def test_events_audit_and_doctor(user: User) -> None:

@@ -39,10 +39,9 @@ export function Chart({ title, times, curves, unit, hidden }: Props) {
   }, [useStore(theme), looks, unit]);
   useEffect(() => plot.current?.setData(data), [times, curves]);
 
-  const latest = curves.reduce(
-    (last, { values }) => Math.max(last, values.map((v) => v !== null).lastIndexOf(true)),
-    0,
-  );
+  const latest = curves
+    .filter(({ look }) => look !== "limit")
+    .reduce((last, { values }) => Math.max(last, values.map((v) => v !== null).lastIndexOf(true)), 0);
   const at = Math.min(pointed ?? latest, times.length - 1);
   const moment = dateTime((times[at] ?? 0) * 1000);
   const text = ({ values }: Curve) => {

@@ -36,9 +36,13 @@ interface Props {
   targets: string[];
   metrics?: string[];
   tenant?: string;
+  limits?: Limits;
 }
 
-export function HistoryCharts({ kind, targets, metrics = [], tenant }: Props) {
+/** The current limit of each metric, in its unit. 0 is none. */
+export type Limits = Record<string, number>;
+
+export function HistoryCharts({ kind, targets, metrics = [], tenant, limits = {} }: Props) {
   const [asked, setRange] = useParam("range", USUAL_RANGE);
   const range = RANGE_MINUTES.has(asked) ? asked : USUAL_RANGE;
   const minutes = RANGE_MINUTES.get(range) ?? 0;
@@ -55,7 +59,7 @@ export function HistoryCharts({ kind, targets, metrics = [], tenant }: Props) {
   ));
   return (
     <Card title={kind === "route" ? "Traffic" : "History"} tools={picker}>
-      <Loaded query={query}>{(reply) => <Charts reply={reply} kind={kind} />}</Loaded>
+      <Loaded query={query}>{(reply) => <Charts reply={reply} kind={kind} limits={limits} />}</Loaded>
     </Card>
   );
 }
@@ -65,8 +69,8 @@ const NOTHING_YET: Partial<Record<Props["kind"], string>> = {
   volume: "Only volumes with a file system of their own are measured, while they are mounted.",
 };
 
-function Charts({ reply, kind }: { reply: ReadHistoryReply; kind: Props["kind"] }) {
-  const charts = useMemo(() => chartsOf(reply), [reply]);
+function Charts({ reply, kind, limits }: { reply: ReadHistoryReply; kind: Props["kind"]; limits: Limits }) {
+  const charts = useMemo(() => chartsOf(reply, limits), [reply, JSON.stringify(limits)]);
   return (
     <>
       {reply.silent.length > 0 && <p class="notice warn chart-notice">{silentText(reply.silent)}</p>}
@@ -92,7 +96,7 @@ function silentText(silent: SilentHistory[]): string {
   return [...named, ...(others ? [`${count(others, "more host")} did not answer.`] : [])].join(" ");
 }
 
-function chartsOf({ lines, points, startUnixMs, stepMs }: ReadHistoryReply) {
+function chartsOf({ lines, points, startUnixMs, stepMs }: ReadHistoryReply, limits: Limits) {
   const times = Array.from({ length: points }, (_, at) => (Number(startUnixMs) + at * Number(stepMs)) / 1000);
   const all = lines.flatMap(({ name, series }) => series.map((one) => ({ name, ...one })));
   const withGaps = (values: number[]) => values.map((value) => (Number.isFinite(value) ? value : null));
@@ -107,6 +111,8 @@ function chartsOf({ lines, points, startUnixMs, stepMs }: ReadHistoryReply) {
         const means: Curve = { name: "mean", colour: 1, values: withGaps(mean), look: "area" };
         return [means, { name: "maximum", colour: 1, values: withGaps(max), look: "faint" }];
       });
+    const limit = limits[metric];
+    if (limit) curves.push({ name: "limit", colour: 0, values: times.map(() => limit), look: "limit" });
     const unit = unitOf(found[0]?.unit ?? "");
     return { title: titleOf(metric), times, curves, unit, hidden: found.length - highest.length };
   });

@@ -8,11 +8,11 @@ const DAY_S = 86400;
 
 export interface Curve {
   name: string;
-  /** From 1 to COLOURS. */
+  /** From 1 to COLOURS; a limit has its own. */
   colour: number;
   /** null is a gap. */
   values: (number | null)[];
-  look: "area" | "line" | "faint";
+  look: "area" | "line" | "faint" | "limit";
 }
 
 /** A point between two gaps has no line to show it. */
@@ -57,6 +57,7 @@ export function options(width: number, curves: Curve[], unit: Unit, point: (at: 
     series: [
       {},
       ...curves.map(({ colour, look }) => {
+        if (look === "limit") return { stroke: variable("--text"), width: 1, dash: [6, 4], points: { show: false } };
         const solid = variable(`--series-${colour}`);
         const stroke = look === "faint" ? `${solid}66` : solid;
         return {

@@ -3,6 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type DetailsCase, type DetailsOf, detailsOf, type Filter, type Rows, useRows } from "../api/live";
 import type { Query } from "../api/query";
+import { type Measured, type Usage, useUsage } from "../api/usage";
 import type { Summary, SummaryQuery_Kind } from "../gen/api_pb";
 import { navigate, useParam, withParams } from "../router";
 import { Card } from "./card";
@@ -16,6 +17,8 @@ export interface Column<Row> {
   cell(row: Row): ComponentChildren;
   /** "extra" is left out on narrow screens; with a "when", rows take two lines there; "tools" has no visible title. */
   kind?: "extra" | "when" | "tools";
+  /** It is shown only to who may see the usage of its rows (true), or only to who may not (false). */
+  withUsage?: boolean;
 }
 
 export function Table<Row>({
@@ -66,7 +69,9 @@ export interface Listing<Case extends DetailsCase> {
   kind: SummaryQuery_Kind;
   details: Case;
   plural: string;
-  columns: Column<Row<Case>>[];
+  columns: Column<Row<Case> & { usage: Usage }>[];
+  /** Whose usage the columns show. */
+  measured?: Measured;
   /** What to do when there is none. */
   hint?: ComponentChildren;
   /** Filters that the user can choose, by the text of their button. */
@@ -82,8 +87,11 @@ interface ListProps<Case extends DetailsCase> {
 }
 
 function ListTable<Case extends DetailsCase>({ of, without, rows }: ListProps<Case> & { rows: Summary[] }) {
-  const columns = of.columns.filter(({ title }) => !without?.includes(title));
-  return <Table rows={rows.map((row) => rowOf(row, of.details))} columns={columns} rowKey={(row) => row.key} />;
+  const wanted = of.columns.filter(({ title }) => !without?.includes(title));
+  const usage = useUsage(wanted.some(({ withUsage }) => withUsage) ? of.measured : undefined, rows);
+  const columns = wanted.filter(({ withUsage }) => withUsage !== !usage);
+  const shown = rows.map((row) => ({ ...rowOf(row, of.details), usage: usage?.get(row.id) ?? {} }));
+  return <Table rows={shown} columns={columns} rowKey={(row) => row.key} />;
 }
 
 function SearchBox({ label, value, onChange }: { label: string; value: string; onChange: (value: string) => void }) {

@@ -1,6 +1,6 @@
 // Small pieces that show one value.
 import type { ComponentChildren } from "preact";
-import { dateTime, duration } from "../format";
+import { bytes, dateTime, duration, percent } from "../format";
 import { Store, useStore } from "../store";
 
 export type Tone = "ok" | "warn" | "bad" | "info" | "idle";
@@ -72,6 +72,19 @@ export function Ready({ ready, wanted }: { ready: number; wanted: number }) {
 export function Reserved({ part, whole, unit }: { part: bigint; whole: bigint; unit: (value: bigint) => string }) {
   const tone = part * 10n > whole * 9n ? "warn" : "info";
   return <Meter part={Number(part)} whole={Number(whole)} tone={tone} text={`${unit(part)} of ${unit(whole)}`} />;
+}
+
+/** A measured share of something, or nothing if it was not measured. */
+export function Share({ share, text }: { share: number | undefined; text?: string }) {
+  if (share === undefined) return <Nothing />;
+  return <Meter part={share} whole={1} tone={share > 0.9 ? "warn" : "info"} text={text ?? percent(share)} />;
+}
+
+/** Measured bytes, with a bar if they have a limit. */
+export function UsedBytes({ used, limit }: { used: number | undefined; limit?: bigint }) {
+  if (used === undefined) return <Nothing />;
+  if (!limit) return <span class="amount">{bytes(used)}</span>;
+  return <Share share={used / Number(limit)} text={`${bytes(used)} of ${bytes(limit)}`} />;
 }
 
 /** Names and values. Those without a value are left out. */

@@ -11,10 +11,10 @@ import { type Column, Table } from "../components/table";
 import { Badge, Message, type Status, Time } from "../components/values";
 import { count, dateTime } from "../format";
 import { type Alert, Alert_State, AlertSeverity, type Silence } from "../gen/api_pb";
-import { links } from "../links";
 import { useParam, withParams } from "../router";
 import { Store } from "../store";
 import { Actor, LogLink, Name } from "./listings";
+import { problemUrl } from "./problems";
 
 const PAGE_ALERTS = 50;
 const HOUR_MS = 3_600_000;
@@ -39,20 +39,11 @@ export function useFiringAlerts(tenant: string): void {
   );
 }
 
-export function alertStatus({ state, severity, silencedBy }: Alert): Status {
+function alertStatus({ state, severity, silencedBy }: Alert): Status {
   if (state === Alert_State.RESOLVED) return ["ok", "Resolved"];
   if (silencedBy) return ["idle", "Silenced"];
   if (state === Alert_State.PENDING) return ["info", "Pending"];
   return severity === AlertSeverity.CRITICAL ? ["bad", "Critical"] : ["warn", "Warning"];
-}
-
-export function alertUrl({ meta, app, subject, subjectKind, subjectId }: Alert): string {
-  if (subjectKind === "node") return links.host(subject);
-  if (subjectKind === "service")
-    return links.service(meta?.tenant ?? "", app, subject.slice(subject.lastIndexOf("/") + 1));
-  if (subjectKind === "volume") return links.volume(subjectId);
-  if (subjectKind === "maintenance") return links.maintenance(subjectId);
-  return subjectKind === "certificate" ? `/routes?${new URLSearchParams({ search: subject })}` : "/doctor";
 }
 
 /** What has no tenant belongs to the cluster, and only its admins silence that. */
@@ -98,8 +89,12 @@ function AlertItem({ alert }: { alert: Alert }) {
   return (
     <li class={`marked ${status[0]}`}>
       <div>
-        <Name href={alertUrl(alert)} text={alert.subject} tenant={alert.meta?.tenant} /> <code>{alert.meta?.name}</code>{" "}
-        <Badge status={status} />
+        <Name
+          href={problemUrl({ ...alert, tenant: alert.meta?.tenant ?? "" })}
+          text={alert.subject}
+          tenant={alert.meta?.tenant}
+        />{" "}
+        <code>{alert.meta?.name}</code> <Badge status={status} />
         <div>
           <Message text={alert.reason} />
         </div>

@@ -8,7 +8,9 @@ import { count } from "../format";
 import { LogView } from "../logs";
 import { Detail } from "./detail";
 import { APPS, EVENTS, ROUTES, SERVICES, TASKS, TenantTag, VOLUMES } from "./listings";
+import { Problems } from "./problems";
 import { appStatus } from "./status";
+import { UrlsByService } from "./urls";
 
 export function AppView({ tenant, app }: { tenant: string; app: string }) {
   return (
@@ -25,9 +27,15 @@ export function AppView({ tenant, app }: { tenant: string; app: string }) {
             </>
           }
         >
+          <Problems of={row} />
           <Tabs
             tabs={{
-              services: <List of={SERVICES} filter={{ app }} />,
+              services: (
+                <>
+                  <UrlsByService urls={row.its.urls} />
+                  <List of={SERVICES} filter={{ app }} />
+                </>
+              ),
               tasks: <List of={TASKS} filter={{ app }} />,
               logs: <LogView targets={[row.id]} tenant={tenant} />,
               metrics: <HistoryCharts kind="service" targets={[row.id]} tenant={tenant} />,

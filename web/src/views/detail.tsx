@@ -3,11 +3,12 @@ import type { ComponentChildren } from "preact";
 import { ALL_TENANTS, control, inTenant } from "../api/client";
 import { type DetailsCase, type Filter, useRow } from "../api/live";
 import { type Query, useQuery } from "../api/query";
+import type { Limits } from "../charts";
 import { Card } from "../components/card";
 import { Page } from "../components/page";
 import { Loaded } from "../components/states";
 import { type Listing, type Row, rowOf } from "../components/table";
-import { chips, code, Message } from "../components/values";
+import { chips, code } from "../components/values";
 import { bytes, capital, cores } from "../format";
 import type { InspectReply, ServiceSpec, Summary } from "../gen/api_pb";
 import { portsText } from "./listings";
@@ -39,19 +40,14 @@ export function useInspect(kind: string, { id, tenant, version }: Summary): Quer
   return useQuery((signal) => control.inspect({ kind, name: id }, options(signal)), [id], { version });
 }
 
-export function ProblemNotice({ text, children }: { text: string; children?: ComponentChildren }) {
-  return text ? (
-    <div class="notice warn problem">
-      <span>
-        <Message text={text} />
-      </span>
-      <div class="toolbar">{children}</div>
-    </div>
-  ) : null;
-}
-
 function amounts(cpuMillis: bigint | undefined, memoryBytes: bigint | undefined): string {
   return [cpuMillis && `${cores(cpuMillis)} cores`, memoryBytes && bytes(memoryBytes)].filter(Boolean).join(", ");
+}
+
+/** The limits of each task, for charts. */
+export function limitsOf(spec: ServiceSpec | undefined): Limits {
+  const { cpuLimitMillis = 0n, memoryLimitBytes = 0n } = spec?.resources ?? {};
+  return { cpu: Number(cpuLimitMillis) / 1000, memory: Number(memoryLimitBytes) };
 }
 
 /** For Facts. The environment is left out: it often holds passwords, and screens get shared. */

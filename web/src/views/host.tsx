@@ -1,19 +1,20 @@
 // All hosts, and one of them.
 import { control } from "../api/client";
 import { useMay } from "../api/rights";
+import { SEES_HOST_USAGE, useUsage } from "../api/usage";
 import { HistoryCharts } from "../charts";
 import { Action } from "../components/action";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { List, type Row } from "../components/table";
-import { chips, code, Facts, Reserved, Time } from "../components/values";
+import { chips, code, Facts, Message, Reserved, Share, Time } from "../components/values";
 import { bytes, cores, count } from "../format";
 import { Availability } from "../gen/api_pb";
-import { Detail, ProblemNotice, useInspect } from "./detail";
+import { Detail, useInspect } from "./detail";
 import { EVENTS, HOSTS, roleText, TASKS, VOLUMES } from "./listings";
+import { Problems } from "./problems";
 import { hostStatus } from "./status";
-
-const SEES_USAGE = { action: "ReadMetrics" };
+import { HostCpu, HostMemory } from "./usage";
 
 function HostActions({ host: { id, name, its } }: { host: Row<"node"> }) {
   const right = { action: "UpdateNode" };
@@ -70,10 +71,15 @@ function Host({ host }: { host: Row<"node"> }) {
   const { id, name, its } = host;
   const node = useInspect("node", host).data?.nodes[0];
   const system = node?.description;
-  const seesUsage = useMay(SEES_USAGE);
+  const seesUsage = useMay(SEES_HOST_USAGE);
+  const usage = useUsage("host", [host])?.get(id);
+  const limits = { cpu: Number(its.machineCpuMillis) / 1000, memory: Number(its.machineMemoryBytes) };
   const facts = {
     Role: roleText(its),
     Address: code(its.address),
+    CPU: usage && <HostCpu its={its} usage={usage} />,
+    Memory: usage && <HostMemory its={its} usage={usage} />,
+    "Fullest disk": usage && <Share share={usage.disk_full} />,
     "Cores reserved": <Reserved part={its.cpuReservedMillis} whole={its.cpuMillis} unit={cores} />,
     "Memory reserved": <Reserved part={its.memoryReservedBytes} whole={its.memoryBytes} unit={bytes} />,
     "State changed": <Time unixMs={its.stateSinceUnixMs} />,
@@ -86,9 +92,14 @@ function Host({ host }: { host: Row<"node"> }) {
   };
   return (
     <Page title={name} above={[["Hosts", "/hosts"]]} status={hostStatus(host)} actions={<HostActions host={host} />}>
-      <ProblemNotice text={host.problem} />
+      <Problems of={host} />
       {node?.conditions.map(
-        ({ message }) => message !== host.problem && <ProblemNotice key={message} text={message} />,
+        ({ message }) =>
+          !host.problem.includes(message) && (
+            <p key={message} class="notice info">
+              <Message text={message} />
+            </p>
+          ),
       )}
       {node?.cordons.map(({ holder, owner, reason, availability }) => (
         <p key={holder} class="notice info">
@@ -106,7 +117,7 @@ function Host({ host }: { host: Row<"node"> }) {
               <List of={TASKS} title="Tasks" filter={{ node: id }} without={["Host"]} />
             </>
           ),
-          metrics: seesUsage && <HistoryCharts kind="host" targets={[id]} />,
+          metrics: seesUsage && <HistoryCharts kind="host" targets={[id]} limits={limits} />,
           volumes: <List of={VOLUMES} filter={{ node: id }} without={["Host"]} />,
           events: <List of={EVENTS} filter={{ node: id }} />,
         }}
@@ -116,7 +127,7 @@ function Host({ host }: { host: Row<"node"> }) {
 }
 
 export function HostsView() {
-  const metrics = useMay(SEES_USAGE) && <HistoryCharts kind="host" targets={[]} />;
+  const metrics = useMay(SEES_HOST_USAGE) && <HistoryCharts kind="host" targets={[]} />;
   return (
     <Page title="Hosts">
       <Tabs tabs={{ list: <List of={HOSTS} />, metrics }} />

@@ -2,7 +2,18 @@
 import type { ComponentChildren } from "preact";
 import { Icon } from "../components/icons";
 import type { Listing } from "../components/table";
-import { Badge, code, Message, Nothing, Ready, Reserved, type Status, Time } from "../components/values";
+import {
+  Badge,
+  code,
+  Message,
+  Nothing,
+  Ready,
+  Reserved,
+  Share,
+  type Status,
+  Time,
+  UsedBytes,
+} from "../components/values";
 import { bytes, capital, cores } from "../format";
 import {
   AuditRecord_Outcome,
@@ -12,8 +23,11 @@ import {
   type PortSpec,
 } from "../gen/api_pb";
 import { links } from "../links";
-import { appStatus, hostStatus, isJob, serviceStatus, taskStatus, UNKNOWN, volumeStatus } from "./status";
+import { appStatus, hostStatus, isCompleted, isJob, serviceStatus, taskStatus, UNKNOWN, volumeStatus } from "./status";
+import { Urls } from "./urls";
+import { Cpu, HostCpu, HostMemory, LastBackup, ServiceMemory, VolumeUse } from "./usage";
 
+const URLS_IN_ROW_MAX = 2;
 const PROBLEMS = { "Only problems": { problems: true } };
 
 export function fullName({ app, name }: { app: string; name: string }): string {
@@ -95,20 +109,26 @@ export const HOSTS: Listing<"node"> = {
   kind: Kind.NODE,
   details: "node",
   plural: "hosts",
+  measured: "host",
   choices: PROBLEMS,
   columns: [
     { title: "Host", cell: (row) => <Name href={links.host(row.name)} text={row.name} note={row.problem} /> },
     { title: "Status", cell: (row) => <Badge status={hostStatus(row)} /> },
-    { title: "Role", cell: ({ its }) => roleText(its) },
+    { title: "Role", kind: "extra", cell: ({ its }) => roleText(its) },
     { title: "Address", kind: "extra", cell: ({ its }) => code(its.address) },
     { title: "Tasks", cell: ({ its }) => its.taskCount },
+    { title: "CPU", kind: "extra", withUsage: true, cell: (row) => <HostCpu {...row} /> },
+    { title: "Memory", kind: "extra", withUsage: true, cell: (row) => <HostMemory {...row} /> },
+    { title: "Disk", withUsage: true, cell: ({ usage }) => <Share share={usage.disk_full} /> },
     {
       title: "Cores reserved",
+      withUsage: false,
       kind: "extra",
       cell: ({ its }) => <Reserved part={its.cpuReservedMillis} whole={its.cpuMillis} unit={cores} />,
     },
     {
       title: "Memory reserved",
+      withUsage: false,
       kind: "extra",
       cell: ({ its }) => <Reserved part={its.memoryReservedBytes} whole={its.memoryBytes} unit={bytes} />,
     },
@@ -126,17 +146,23 @@ export const APPS: Listing<"appSummary"> = {
   kind: Kind.APP,
   details: "appSummary",
   plural: "apps",
+  measured: "app",
   hint: DEPLOY_HINT,
   choices: PROBLEMS,
   columns: [
     {
       title: "App",
       cell: (row) => (
-        <Name href={links.app(row.tenant, row.name)} text={row.name} tenant={row.tenant} note={row.problem} />
+        <>
+          <Name href={links.app(row.tenant, row.name)} text={row.name} tenant={row.tenant} note={row.problem} />
+          <Urls urls={row.its.urls} shownMax={URLS_IN_ROW_MAX} />
+        </>
       ),
     },
     { title: "Status", cell: (row) => <Badge status={appStatus(row)} /> },
     { title: "Ready", cell: ({ its }) => <Ready {...its} /> },
+    { title: "CPU", kind: "extra", withUsage: true, cell: ({ usage }) => <Cpu usage={usage} /> },
+    { title: "Memory", kind: "extra", withUsage: true, cell: ({ usage }) => <UsedBytes used={usage.memory} /> },
     { title: "Services", kind: "extra", cell: ({ its }) => its.serviceCount },
     { title: "Deployed", kind: "extra", cell: ({ its }) => <Time unixMs={its.updatedUnixMs} /> },
   ],
@@ -146,6 +172,7 @@ export const SERVICES: Listing<"service"> = {
   kind: Kind.SERVICE,
   details: "service",
   plural: "services",
+  measured: "service",
   hint: DEPLOY_HINT,
   choices: PROBLEMS,
   columns: [
@@ -161,7 +188,13 @@ export const SERVICES: Listing<"service"> = {
       ),
     },
     { title: "Status", cell: (row) => <Badge status={serviceStatus(row)} /> },
-    { title: "Ready", cell: ({ its }) => (isJob(its.kind) ? <span class="muted">job</span> : <Ready {...its} />) },
+    {
+      title: "Ready",
+      cell: ({ its }) =>
+        isJob(its.kind) ? <span class="muted">job</span> : isCompleted(its) ? <Nothing /> : <Ready {...its} />,
+    },
+    { title: "CPU", kind: "extra", withUsage: true, cell: ({ usage }) => <Cpu usage={usage} /> },
+    { title: "Memory", kind: "extra", withUsage: true, cell: (row) => <ServiceMemory {...row} /> },
     { title: "Image", kind: "extra", cell: ({ its }) => code(its.image) },
     { title: "Ports", kind: "extra", cell: ({ its }) => code(portsText(its.ports)) || <Nothing /> },
     { title: "Log", kind: "tools", cell: (row) => <LogLink taskId={row.its.failedTaskId} of={fullName(row)} /> },
@@ -198,6 +231,7 @@ export const VOLUMES: Listing<"volume"> = {
   kind: Kind.VOLUME,
   details: "volume",
   plural: "volumes",
+  measured: "volume",
   hint: "Named volumes of Compose files appear here.",
   choices: PROBLEMS,
   columns: [
@@ -206,12 +240,9 @@ export const VOLUMES: Listing<"volume"> = {
       cell: (row) => <Name href={links.volume(row.id)} text={fullName(row)} tenant={row.tenant} note={row.problem} />,
     },
     { title: "Status", cell: (row) => <Badge status={volumeStatus(row)} /> },
-    { title: "Host", cell: ({ its }) => hostLink(its.node) || <Nothing /> },
-    {
-      title: "Size",
-      kind: "extra",
-      cell: ({ its }) => (its.sizeBytes ? bytes(its.sizeBytes) : <span class="muted">no limit</span>),
-    },
+    { title: "Host", kind: "extra", cell: ({ its }) => hostLink(its.node) || <Nothing /> },
+    { title: "Used", kind: "extra", withUsage: true, cell: (row) => <VolumeUse {...row} /> },
+    { title: "Last backup", cell: ({ its }) => <LastBackup its={its} /> },
     { title: "Copies", kind: "extra", cell: ({ its }) => its.copyCount },
     { title: "Snapshots", kind: "extra", cell: ({ its }) => its.snapshotCount },
   ],

@@ -18,8 +18,8 @@ import {
   SteerMaintenanceRequest_Verb as Verb,
 } from "../gen/api_pb";
 import { links } from "../links";
-import { ProblemNotice } from "./detail";
 import { Actor, Name } from "./listings";
+import { ProblemNotice } from "./problems";
 import { UNKNOWN } from "./status";
 
 const RUN_STATES: Record<Maintenance_State, Status> = {

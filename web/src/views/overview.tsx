@@ -6,16 +6,18 @@ import { Icon, type IconName } from "../components/icons";
 import { Page } from "../components/page";
 import { Empty, Loaded } from "../components/states";
 import { ShortList } from "../components/table";
-import { Badge, Message, type Status, Time, type Tone } from "../components/values";
+import { Badge, type Status, Time, type Tone } from "../components/values";
 import { capital, count } from "../format";
-import { type Alert, type Event, type Overview, type Problem, Problem_Kind } from "../gen/api_pb";
+import { type Overview, type Problem, Problem_Kind } from "../gen/api_pb";
 import { links } from "../links";
 import { useStore } from "../store";
-import { alertStatus, alertUrl, firing } from "./alerts";
-import { Actor, APPS, eventStatus, fullName, HOSTS, LogLink, Name, subjectUrl } from "./listings";
+import { firing } from "./alerts";
+import { Changes } from "./changes";
+import { APPS, fullName, HOSTS, LogLink, Name } from "./listings";
+import { Explanation, problemUrl, type Stated } from "./problems";
 import { Regions } from "./regions";
+import { HEALTH } from "./status";
 
-const PROBLEMS_SHOWN_MAX = 50;
 const ROWS_SHOWN_MAX = 5;
 
 const PROBLEMS: Partial<Record<Problem_Kind, Status>> = {
@@ -25,116 +27,73 @@ const PROBLEMS: Partial<Record<Problem_Kind, Status>> = {
   [Problem_Kind.BELOW_REPLICAS]: ["warn", "Below replicas"],
   [Problem_Kind.ROLLOUT_STUCK]: ["warn", "Rollout stuck"],
   [Problem_Kind.JOB_FAILED]: ["bad", "Job failed"],
-  [Problem_Kind.VOLUME]: ["warn", "Volume degraded"],
+};
+const SUBJECT_KINDS: Partial<Record<Problem_Kind, string>> = {
+  [Problem_Kind.NODE_DOWN]: "node",
+  [Problem_Kind.NODE_UNFIT]: "node",
+  [Problem_Kind.VOLUME]: "volume",
 };
 
-/** A problem or an alert. */
-interface Trouble {
-  key: string;
-  status: Status;
-  name: string;
-  tenant?: string;
-  url?: string;
-  whyUrl?: string;
-  message: string;
-  sinceUnixMs: bigint;
-  taskId: string;
+/** The problem as ListProblems has it. Of a host that is down, some users may see only the message. */
+function currentOf(problem: Problem): Stated {
+  const { kind, id, tenant, app, message } = problem;
+  const subjectKind = SUBJECT_KINDS[kind] ?? "service";
+  const plain = { tenant, app, subject: fullName(problem), subjectKind, subjectId: id, reason: message };
+  return problem.current ?? { ...plain, advice: "", causes: [] };
 }
 
-function ofProblem(problem: Problem): Trouble {
-  const { kind, id, tenant, app, name } = problem;
-  const trouble = {
-    ...problem,
-    key: `${id}/${kind}`,
-    name: fullName(problem),
-    status: PROBLEMS[kind] ?? ["warn", "Problem"],
-  };
-  if (kind === Problem_Kind.NODE_DOWN || kind === Problem_Kind.NODE_UNFIT) return { ...trouble, url: links.host(name) };
-  if (kind === Problem_Kind.VOLUME) return { ...trouble, url: links.volume(id) };
-  return { ...trouble, url: links.service(tenant, app, name), whyUrl: links.serviceTab(tenant, app, name, "why") };
+function statusOf({ kind, current }: Problem): Status {
+  const [tone, text] = PROBLEMS[kind] ?? ["warn", capital(current?.name.replaceAll("-", " ") ?? "Problem")];
+  return [(current && HEALTH[current.state]?.[0]) ?? tone, text];
 }
 
-function ofAlert(alert: Alert): Trouble {
-  const { meta, subject, reason } = alert;
-  const status: Status = [alertStatus(alert)[0], capital(meta?.name.replaceAll("-", " ") ?? "")];
-  return {
-    ...alert,
-    key: meta?.id ?? "",
-    status,
-    name: subject,
-    tenant: meta?.tenant,
-    url: alertUrl(alert),
-    message: reason,
-  };
+function Trouble({ problem }: { problem: Problem }) {
+  const { tenant, app, name, sinceUnixMs, taskId } = problem;
+  const [current, status] = [currentOf(problem), statusOf(problem)];
+  return (
+    <li class={`marked ${status[0]}`}>
+      <div class="trouble-head">
+        <div>
+          <Name href={problemUrl(current)} text={current.subject} tenant={tenant} /> <Badge status={status} />
+        </div>
+        <div class="toolbar">
+          {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
+          <LogLink taskId={taskId} of={current.subject} />
+          {!taskId && current.subjectKind === "service" && (
+            <a class="button small" href={links.serviceTab(tenant, app, name, "why")}>
+              Why?
+            </a>
+          )}
+        </div>
+      </div>
+      <Explanation problem={current} />
+    </li>
+  );
 }
 
-function Troubles({ troubles, total }: { troubles: Trouble[]; total: number }) {
+function Troubles({ problems, total }: { problems: Problem[]; total: number }) {
   if (!total) {
     return (
       <div class="all-well ok">
         <Icon name="check" />
-        <Empty title="Nothing is wrong">No host, service or volume has a problem, and no alert is firing.</Empty>
+        <Empty title="Nothing is wrong">The cluster knows of no problem.</Empty>
       </div>
     );
   }
   return (
-    <ul class="feed">
-      {troubles.map(({ key, status, name, tenant, url, whyUrl, message, sinceUnixMs, taskId }) => (
-        <li key={key} class={`marked ${status[0]}`}>
-          <div>
-            <Name href={url} text={name} tenant={tenant} /> <Badge status={status} />
-            <div class="note">
-              <Message text={message} />
-            </div>
-          </div>
-          <div class="toolbar">
-            {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
-            <LogLink taskId={taskId} of={name} />
-            {!taskId && whyUrl && (
-              <a class="button small" href={whyUrl}>
-                Why?
-              </a>
-            )}
-          </div>
-        </li>
+    <ul class="feed troubles">
+      {problems.map((problem) => (
+        <Trouble key={`${problem.id}/${problem.current?.name}`} problem={problem} />
       ))}
-      {total > troubles.length && (
+      {total > problems.length && (
         <li>
           <p class="muted">
-            And {total - troubles.length} more: see <a href="/hosts?filter=only-problems">hosts</a>,{" "}
+            And {total - problems.length} more: see <a href="/hosts?filter=only-problems">hosts</a>,{" "}
             <a href="/services?filter=only-problems">services</a>, <a href="/volumes?filter=only-problems">volumes</a>{" "}
             and <a href="/alerts">alerts</a>.
           </p>
         </li>
       )}
-    </ul>
-  );
-}
-
-function Changes({ changes }: { changes: Event[] }) {
-  if (!changes.length) return <Empty title="Nothing has changed in the last hour" />;
-  return (
-    <ul class="feed timeline" tabIndex={0} aria-label="Changes">
-      {changes.map((event) => (
-        <li
-          key={`${event.revision}/${event.subjectId}/${event.action}`}
-          class={event.warning ? "warn" : event.actor ? "info" : "idle"}
-        >
-          <div>
-            <Name href={subjectUrl(event)} text={event.subject} tenant={event.tenant} />{" "}
-            <span class="muted">{eventStatus(event)[1].toLowerCase()}</span>
-            {event.message && (
-              <div class="note">
-                <Message text={event.message} />
-              </div>
-            )}
-          </div>
-          <div class="toolbar">
-            {event.actor && <Actor actor={event.actor} />}
-            <Time unixMs={event.unixMs} />
-          </div>
-        </li>
-      ))}
     </ul>
   );
 }
@@ -164,9 +123,6 @@ function Tile({
 function Summary({ overview, children }: { overview: Overview; children: ComponentChildren }) {
   const alerts = useStore(firing);
   const { counts, problems, problemCount, changes } = overview;
-  const listed = new Set(problems.map(({ id }) => id));
-  const others = alerts?.filter(({ subjectId, explainedBy }) => !listed.has(subjectId) && !explainedBy) ?? [];
-  const troubles = [...problems.map(ofProblem), ...others.map(ofAlert)].slice(0, PROBLEMS_SHOWN_MAX);
   const share = (part: number, whole: number) => (
     <>
       {part.toLocaleString("en")} <small>of {whole.toLocaleString("en")}</small>
@@ -203,12 +159,12 @@ function Summary({ overview, children }: { overview: Overview; children: Compone
       <div class="columns">
         <div class="stack">
           <Card title="What is wrong now" flush>
-            <Troubles troubles={troubles} total={problemCount + others.length} />
+            <Troubles problems={problems} total={problemCount} />
           </Card>
           {children}
         </div>
         <Card title="Changed in the last hour" tools={<a href="/events">All events</a>} flush>
-          <Changes changes={changes} />
+          <Changes events={changes} />
         </Card>
       </div>
     </>
@@ -226,12 +182,12 @@ export function OverviewView() {
         {(data) => (
           <Summary overview={data}>
             <Regions />
-            <ShortList of={APPS} page={apps} title="Apps" without={["Services", "Deployed"]} />
+            <ShortList of={APPS} page={apps} title="Apps" without={["CPU", "Memory", "Services", "Deployed"]} />
             <ShortList
               of={HOSTS}
               page={hosts}
               title="Hosts"
-              without={["Address", "Cores reserved", "Memory reserved", "Version"]}
+              without={["Role", "Address", "Tasks", "Cores reserved", "Memory reserved", "Version"]}
             />
           </Summary>
         )}

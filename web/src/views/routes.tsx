@@ -11,13 +11,13 @@ import { AlertsView } from "./alerts";
 import { AppView } from "./app";
 import { DoctorView } from "./doctor";
 import { HostsView, HostView } from "./host";
-import { APPS, AUDIT, EVENTS, ROUTES, SERVICES, TASKS, VOLUMES } from "./listings";
+import { APPS, AUDIT, EVENTS, ROUTES, SERVICES, TASKS } from "./listings";
 import { MaintenanceView, RunView } from "./maintenance";
 import { OverviewView } from "./overview";
 import { RolloutsView } from "./rollouts";
 import { ServiceView } from "./service";
 import { TaskView } from "./task";
-import { VolumeView } from "./volume";
+import { VolumesView, VolumeView } from "./volume";
 
 export interface Section {
   title: string;
@@ -52,7 +52,7 @@ export const SECTIONS: Section[] = [
   { ...listed("Tasks", TASKS), icon: "task", shortcut: "t" },
   { title: "Rollouts", path: "/rollouts", icon: "rollout", shortcut: "u", view: () => <RolloutsView /> },
   { ...listed("Routes", ROUTES), icon: "route", shortcut: "r" },
-  { ...listed("Volumes", VOLUMES), icon: "volume", shortcut: "v" },
+  { title: "Volumes", path: "/volumes", view: () => <VolumesView />, icon: "volume", shortcut: "v" },
   { title: "Hosts", path: "/hosts", view: () => <HostsView />, icon: "host", shortcut: "h", group: "Cluster" },
   {
     title: "Maintenance",

@@ -1,5 +1,6 @@
 // One service.
 
+import { useUsage } from "../api/usage";
 import { HistoryCharts } from "../charts";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
@@ -9,11 +10,15 @@ import { code, Facts, Ready, Time } from "../components/values";
 import { ServiceKind } from "../gen/api_pb";
 import { links } from "../links";
 import { LogView } from "../logs";
-import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
-import { EVENTS, fullName, LogLink, ROUTES, SERVICES, TASKS, TenantTag } from "./listings";
+import { LastLines } from "../logs/last-lines";
+import { Detail, limitsOf, specFacts, useInspect } from "./detail";
+import { EVENTS, fullName, ROUTES, SERVICES, TASKS, TenantTag } from "./listings";
+import { Problems } from "./problems";
 import { Revisions, RolloutProgress } from "./rollouts";
 import { Restart, RollBack, Scale } from "./service-actions";
-import { isJob, ROLLOUTS, serviceStatus } from "./status";
+import { isCompleted, isJob, ROLLOUTS, serviceStatus } from "./status";
+import { Urls } from "./urls";
+import { Cpu, ServiceMemory } from "./usage";
 import { Why } from "./why";
 
 function Service({ service }: { service: Row<"service"> }) {
@@ -22,8 +27,19 @@ function Service({ service }: { service: Row<"service"> }) {
   const stored = inspected.data?.services[0];
   const own = { app, service: name };
   const job = isJob(its.kind);
+  const usage = useUsage("service", [service])?.get(id);
   const facts = {
-    Ready: !job && <Ready {...its} />,
+    Ready: !job && !isCompleted(its) && <Ready {...its} />,
+    Restarts: its.restartCount > 0 && (
+      <>
+        {its.restartCount}{" "}
+        <span class="muted">
+          · last failed <Time unixMs={its.failedUnixMs} />
+        </span>
+      </>
+    ),
+    CPU: usage && <Cpu usage={usage} />,
+    Memory: usage && <ServiceMemory its={its} usage={usage} />,
     Revision: String(its.generation),
     Changed: <Time unixMs={its.updatedUnixMs} />,
     "Virtual IP": code(stored?.vip),
@@ -49,14 +65,18 @@ function Service({ service }: { service: Row<"service"> }) {
       about={tenant !== "default" && <TenantTag tenant={tenant} />}
       actions={actions}
     >
-      <ProblemNotice text={service.problem}>
-        <LogLink taskId={its.failedTaskId} of="the failed task" />
-      </ProblemNotice>
+      <Problems of={service} />
       {ROLLOUTS[its.rollout] && <RolloutProgress service={service} rollout={stored?.rollout} />}
       <Tabs
         tabs={{
           overview: (
             <>
+              {its.failedTaskId && <LastLines tenant={tenant} taskId={its.failedTaskId} />}
+              {its.urls.length > 0 && (
+                <Card title="URLs">
+                  <Urls urls={its.urls} />
+                </Card>
+              )}
               <Card>
                 <Facts facts={facts} />
               </Card>
@@ -64,7 +84,7 @@ function Service({ service }: { service: Row<"service"> }) {
             </>
           ),
           logs: <LogView targets={[id]} tenant={tenant} />,
-          metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} />,
+          metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} limits={limitsOf(stored?.spec)} />,
           routes: !!stored?.spec?.http?.routes.length && (
             <>
               <List of={ROUTES} filter={own} without={["Service"]} />

@@ -5,29 +5,36 @@ import {
   Availability,
   DesiredState,
   Health,
+  HealthState,
   JobRun_Outcome,
   NodeState,
-  type NodeSummary,
   Rollout_State,
   ServiceKind,
+  type ServiceSummary,
   TaskState,
 } from "../gen/api_pb";
 
 export const UNKNOWN: Status = ["idle", "Unknown"];
 
-export function hostStatus({ its, problem }: { its: NodeSummary; problem: string }): Status {
+/** The cluster says how an object is. Only a healthy one gets a word from the page, for what it is doing. */
+export const HEALTH: Partial<Record<HealthState, Status>> = {
+  [HealthState.WARNING]: ["warn", "Warning"],
+  [HealthState.STARTING]: ["info", "Starting"],
+  [HealthState.DEGRADED]: ["warn", "Degraded"],
+  [HealthState.DOWN]: ["bad", "Down"],
+};
+
+export function hostStatus({ its, state }: Row<"node">): Status {
   if (its.state === NodeState.DOWN) return ["bad", "Down"];
   if (its.state === NodeState.SILENT) return ["warn", "Silent"];
   if (its.state !== NodeState.READY) return ["idle", "Joining"];
   if (its.availability === Availability.DRAINING) return ["info", its.taskCount ? "Draining" : "Drained"];
   if (its.availability === Availability.CORDONED) return ["info", "Cordoned"];
-  return problem ? ["warn", "Degraded"] : ["ok", "Ready"];
+  return HEALTH[state] ?? ["ok", "Ready"];
 }
 
-export function appStatus({ its, problem }: Row<"appSummary">): Status {
-  if (problem) return its.wanted && !its.ready ? ["bad", "Down"] : ["warn", "Degraded"];
-  if (its.ready < its.wanted) return ["info", "Starting"];
-  return its.wanted || its.jobCount ? ["ok", "Healthy"] : ["idle", "Stopped"];
+export function appStatus({ its, state }: Row<"appSummary">): Status {
+  return HEALTH[state] ?? (its.wanted || its.jobCount ? ["ok", "Healthy"] : ["idle", "Stopped"]);
 }
 
 export const ROLLOUTS: Partial<Record<Rollout_State, Status>> = {
@@ -41,18 +48,22 @@ export function isJob(kind: ServiceKind): boolean {
   return kind === ServiceKind.JOB || kind === ServiceKind.GLOBAL_JOB;
 }
 
-export function serviceStatus({ its, problem }: Row<"service">): Status {
+/** Whether all of its tasks have exited for good with success, as those of a migration do. */
+export function isCompleted({ wanted, completed }: ServiceSummary): boolean {
+  return !wanted && completed > 0;
+}
+
+export function serviceStatus({ its, state }: Row<"service">): Status {
   if (its.removing) return ["idle", "Removing"];
+  const [health, rollout] = [HEALTH[state], ROLLOUTS[its.rollout]];
+  const known = state >= HealthState.DEGRADED ? health : (rollout ?? health);
+  if (known) return known;
   if (isJob(its.kind)) {
     if (its.running) return ["info", "Running"];
     if (its.lastRun === JobRun_Outcome.FAILED) return ["bad", "Failed"];
     return its.lastRun === JobRun_Outcome.SUCCEEDED ? ["ok", "Succeeded"] : ["idle", "Waiting"];
   }
-  if (problem && its.wanted && !its.ready) return ["bad", "Down"];
-  const rollout = ROLLOUTS[its.rollout];
-  if (rollout) return rollout;
-  if (problem) return ["warn", "Degraded"];
-  if (its.ready < its.wanted) return ["info", "Starting"];
+  if (isCompleted(its)) return ["ok", "Completed"];
   return its.wanted ? ["ok", "Healthy"] : ["idle", "Stopped"];
 }
 
@@ -78,9 +89,7 @@ export function taskStatus({ its: task, problem }: Row<"task">): Status {
   return TASKS[task.state] ?? UNKNOWN;
 }
 
-export function volumeStatus({ its, problem }: Row<"volume">): Status {
+export function volumeStatus({ its, state }: Row<"volume">): Status {
   if (its.removing) return ["idle", "Removing"];
-  if (problem) return ["warn", "Degraded"];
-  if (its.moving) return ["info", "Moving"];
-  return its.node ? ["ok", "Ready"] : ["idle", "Unused"];
+  return HEALTH[state] ?? (its.moving ? ["info", "Moving"] : its.node ? ["ok", "Ready"] : ["idle", "Unused"]);
 }

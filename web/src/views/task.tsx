@@ -10,8 +10,9 @@ import { code, Facts, Time } from "../components/values";
 import { DesiredState, Health, TaskState } from "../gen/api_pb";
 import { links } from "../links";
 import { LogView } from "../logs";
-import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
+import { Detail, limitsOf, specFacts, useInspect } from "./detail";
 import { EVENTS, fullName, hostLink, TASKS } from "./listings";
+import { ProblemNotice } from "./problems";
 import { taskStatus } from "./status";
 import { Why } from "./why";
 
@@ -100,7 +101,7 @@ function Task({ task }: { task: Row<"task"> }) {
               <Why target={id} tenant={tenant} />
             </>
           ),
-          metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} />,
+          metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} limits={limitsOf(stored?.spec)} />,
           why: <Why target={id} tenant={tenant} />,
         }}
       />

@@ -1,0 +1,47 @@
+// What hosts, services and volumes use, as the cells of lists and as facts.
+import type { Usage } from "../api/usage";
+import { Nothing, Share, Time, UsedBytes } from "../components/values";
+import { bytes, count, percent } from "../format";
+import type { NodeSummary, ServiceSummary, VolumeSummary } from "../gen/api_pb";
+
+interface Props<Details> {
+  its: Details;
+  usage: Usage;
+}
+
+export function Cpu({ usage: { cpu } }: { usage: Usage }) {
+  return cpu === undefined ? <Nothing /> : <span title="100% is one core">{percent(cpu)}</span>;
+}
+
+export function HostCpu({ its, usage }: Props<NodeSummary>) {
+  const cores = Number(its.machineCpuMillis) / 1000;
+  if (usage.cpu === undefined || !cores) return <Cpu usage={usage} />;
+  return (
+    <span title={`Of ${count(cores, "core")}`}>
+      <Share share={usage.cpu / cores} />
+    </span>
+  );
+}
+
+export function HostMemory({ its, usage }: Props<NodeSummary>) {
+  return <UsedBytes used={usage.memory} limit={its.machineMemoryBytes} />;
+}
+
+export function ServiceMemory({ its, usage }: Props<ServiceSummary>) {
+  return <UsedBytes used={usage.memory} limit={its.memoryLimitBytes * BigInt(its.running)} />;
+}
+
+export function VolumeUse({ its, usage }: Props<VolumeSummary>) {
+  if (its.full) return <Share share={1} text={usage.used ? `full at ${bytes(usage.used)}` : "full"} />;
+  if (usage.used !== undefined) return <UsedBytes used={usage.used} limit={its.sizeBytes} />;
+  return (
+    <span class="muted" title="Only volumes with a size are measured, while they are mounted.">
+      {its.sizeBytes ? `– of ${bytes(its.sizeBytes)}` : "not measured"}
+    </span>
+  );
+}
+
+export function LastBackup({ its }: { its: VolumeSummary }) {
+  if (its.backupUnixMs) return <Time unixMs={its.backupUnixMs} />;
+  return <span class="muted">{its.backupTarget ? "none yet" : "not set up"}</span>;
+}
