@@ -99,7 +99,7 @@ def test_lists_show_real_use_and_charts_show_limits(viewer: User) -> None:
 
 
 def test_a_viewer_of_one_app_sees_its_use_but_not_that_of_hosts(cluster: Cluster, chromium: Browser) -> None:
-    with signed_in(cluster, chromium, "waiter", "--role", "viewer", "--app", "cafe") as user:
+    with signed_in(cluster, chromium, "waiter", "--role", "viewer", "--tenant", "default", "--app", "cafe") as user:
         page = user.page
         expect(row(user.go("/services"), "cafe/web")).to_contain_text(re.compile(f"{AMOUNT} of 64 MiB"))
         expect(user.go("/hosts").get_by_role("columnheader", name="Memory reserved")).to_be_visible()
