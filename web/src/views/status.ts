@@ -24,17 +24,22 @@ export const HEALTH: Partial<Record<HealthState, Status>> = {
   [HealthState.DOWN]: ["bad", "Down"],
 };
 
-export function hostStatus({ its, state }: Row<"node">): Status {
+/** A voter of an older release sends a problem without a state. */
+function healthOf(state: HealthState, problem: string): Status | undefined {
+  return HEALTH[state] ?? (problem ? ["warn", "Problem"] : undefined);
+}
+
+export function hostStatus({ its, state, problem }: Row<"node">): Status {
   if (its.state === NodeState.DOWN) return ["bad", "Down"];
   if (its.state === NodeState.SILENT) return ["warn", "Silent"];
   if (its.state !== NodeState.READY) return ["idle", "Joining"];
   if (its.availability === Availability.DRAINING) return ["info", its.taskCount ? "Draining" : "Drained"];
   if (its.availability === Availability.CORDONED) return ["info", "Cordoned"];
-  return HEALTH[state] ?? ["ok", "Ready"];
+  return healthOf(state, problem) ?? ["ok", "Ready"];
 }
 
-export function appStatus({ its, state }: Row<"appSummary">): Status {
-  return HEALTH[state] ?? (its.wanted || its.jobCount ? ["ok", "Healthy"] : ["idle", "Stopped"]);
+export function appStatus({ its, state, problem }: Row<"appSummary">): Status {
+  return healthOf(state, problem) ?? (its.wanted || its.jobCount ? ["ok", "Healthy"] : ["idle", "Stopped"]);
 }
 
 export const ROLLOUTS: Partial<Record<Rollout_State, Status>> = {
@@ -53,9 +58,9 @@ export function isCompleted({ wanted, completed }: ServiceSummary): boolean {
   return !wanted && completed > 0;
 }
 
-export function serviceStatus({ its, state }: Row<"service">): Status {
+export function serviceStatus({ its, state, problem }: Row<"service">): Status {
   if (its.removing) return ["idle", "Removing"];
-  const [health, rollout] = [HEALTH[state], ROLLOUTS[its.rollout]];
+  const [health, rollout] = [healthOf(state, problem), ROLLOUTS[its.rollout]];
   const known = state >= HealthState.DEGRADED ? health : (rollout ?? health);
   if (known) return known;
   if (isJob(its.kind)) {
@@ -89,7 +94,9 @@ export function taskStatus({ its: task, problem }: Row<"task">): Status {
   return TASKS[task.state] ?? UNKNOWN;
 }
 
-export function volumeStatus({ its, state }: Row<"volume">): Status {
+export function volumeStatus({ its, state, problem }: Row<"volume">): Status {
   if (its.removing) return ["idle", "Removing"];
-  return HEALTH[state] ?? (its.moving ? ["info", "Moving"] : its.node ? ["ok", "Ready"] : ["idle", "Unused"]);
+  return (
+    healthOf(state, problem) ?? (its.moving ? ["info", "Moving"] : its.node ? ["ok", "Ready"] : ["idle", "Unused"])
+  );
 }
