@@ -56,7 +56,7 @@ def test_bytes_are_counted_on_one_device_only(tmp_path: Path) -> None:
 
 
 def test_a_taken_metrics_port_is_only_a_warning() -> None:
-    (finding,) = other_program_findings(OtherPrograms(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
+    (finding,) = other_program_findings(OtherPrograms(metrics_port_taken=("7446/tcp (nginx)",)), (), in_cluster=False)
     assert finding.level == FINDING_LEVEL_WARNING and "nginx" in str(finding)
 
 

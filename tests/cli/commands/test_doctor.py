@@ -127,7 +127,7 @@ def test_check_names_other_programs_and_init_and_join_say_what_needs_care(
     server: ControlServer, fairway: Fairway
 ) -> None:
     seen = OtherPrograms(programs={program: ["it"] for program in Program}, overlay_port_owner="the kernel")
-    server.on("CheckHost", doctor.DoctorReply(findings=other_program_findings(seen, ["ufw"], member=False)))
+    server.on("CheckHost", doctor.DoctorReply(findings=other_program_findings(seen, ["ufw"], in_cluster=False)))
     server.on("Initialise", control.InitialiseReply())
     server.on("Join", control.JoinClusterReply())
     checked = fairway("check")

@@ -177,7 +177,7 @@ def test_a_table_that_only_its_owner_may_change_does_not_keep_others_closed(host
         host.call("apply", DESIRED)
         wait_until(lambda: host.shell("iptables -S").count("fairway fw ") == 4, "Docker's chain lets packets pass")
         tables = within_namespace(host.namespace, lambda: locked("fw"))
-        (finding,) = other_program_findings(OtherPrograms(locked_firewalls=tuple(tables)), (), member=True)
+        (finding,) = other_program_findings(OtherPrograms(locked_firewalls=tuple(tables)), (), in_cluster=True)
         assert "table firewalld" in finding.message
         assert within_namespace(host.namespace, lambda: in_the_way("fw")) == []
     assert within_namespace(host.namespace, lambda: locked("fw")) == []
@@ -196,7 +196,7 @@ def test_a_saved_firewall_loads_again_with_our_table_and_without(host: HostProce
     host.call("check")
     assert host.shell(ours) == before
     assert saved_firewalls("fairway_fw", tmp_path) == ([], [str(saved)])
-    (finding,) = other_program_findings(OtherPrograms(stale_firewalls=(str(saved),)), (), member=False)
+    (finding,) = other_program_findings(OtherPrograms(stale_firewalls=(str(saved),)), (), in_cluster=False)
     host.shell(finding.advice)
     assert saved_firewalls("fairway_fw", tmp_path) == ([], [])
     host.shell(f"nft -f {saved}")
