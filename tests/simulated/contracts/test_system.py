@@ -56,9 +56,11 @@ def test_a_host_describes_itself_within_its_configuration(
     assert filled == {
         *("hostname", "operating_system", "kernel", "architecture", "fairway_version", "feature_level"),
         *("cpu_millis", "memory_bytes", "cgroup_version", "lacks"),
+        *("machine_cpu_millis", "machine_memory_bytes", "build_features"),
     }
     assert (description.hostname, description.cpu_millis) == (system.hostname(), 6000)
     usage, readings = system.usage(), system.pressure()
+    assert description.machine_memory_bytes == usage.memory_bytes
     assert usage.disks[0].what == "state" and 0 < usage.disks[0].free_bytes <= usage.disks[0].size_bytes
     assert description.memory_bytes <= usage.memory_bytes and 0 < usage.memory_available_bytes <= usage.memory_bytes
     assert 0 < readings.memory_available <= 1 and not readings.file_systems

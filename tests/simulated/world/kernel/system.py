@@ -75,6 +75,8 @@ class SimulatedSystem:
             fairway_version=self.version,
             cpu_millis=cpu_millis,
             memory_bytes=memory_bytes,
+            machine_cpu_millis=self.cpu_millis,
+            machine_memory_bytes=self.memory_bytes,
             lacks=[] if config.network.host_network_allowed else [HOST_NETWORK],
             permissions=own_permissions(config),
             cgroup_version="v2",
