@@ -88,13 +88,13 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "ListRegions", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
         # Viewers
-        **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListProblems ListEvents InspectImage ReadTraffic"),
+        **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch ListProblems", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
         # Deployers

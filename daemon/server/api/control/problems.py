@@ -9,12 +9,12 @@ from proto.alerts_pb2 import ListProblemsReply, ListProblemsRequest
 
 
 class ControlProblems:
-    """Runs on the leader."""
+    """Runs on any voter that is up to date."""
 
     def __init__(self, trackers: HealthTrackers) -> None:
         self._trackers = trackers
 
     async def list_problems(self, request: ListProblemsRequest, call: Call) -> ListProblemsReply:
         store = await call.current_store()
-        health = await self._trackers.of(call.leading()).current()
+        health = await self._trackers.current()
         return list_problems(store, health, request.target)
