@@ -70,7 +70,8 @@ class Problem:
 
     @property
     def kind(self) -> AlertKind:
-        return PROBLEM_KINDS[self.name] if self.rule is None else kind_of_rule(self.rule)
+        """A problem that only keeps an alert open may have the name of a user's rule without that rule."""
+        return PROBLEM_KINDS.get(self.name, AlertKind(0)) if self.rule is None else kind_of_rule(self.rule)
 
     @property
     def may_alert(self) -> bool:
