@@ -75,7 +75,8 @@ DATABASES = {
             "command": ["sh", "-e", "/entrypoint"],
             "environment": {"MARIADB_ROOT_PASSWORD": "secret"},
             "healthcheck": {
-                "test": "mariadb --defaults-extra-file=/data/mysql/.my-healthcheck.cnf -e 'select 1'",
+                # By TCP, which the temporary server of a new volume does not answer.
+                "test": "mariadb --defaults-extra-file=/data/mysql/.my-healthcheck.cnf -h 127.0.0.1 -e 'select 1'",
                 "interval": "1s",
                 "start_period": "2m",
             },
