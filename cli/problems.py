@@ -30,7 +30,7 @@ def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
 
 
 def problems_if_known(cluster: Cluster, target: str = "") -> ListProblemsReply | None:
-    """Returns None unless the leader answers soon. A listing must work without it."""
+    """Returns None unless the cluster answers soon. A listing must work without it."""
     request = ListProblemsRequest(target=target)
     try:
         return cluster.ask_once(

@@ -34,9 +34,7 @@ DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if 
 def service_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
     if service.removing:
         return
-    health = ServiceHealth(
-        service, context.store.table(objects.Task).by("service", service.meta.id), context.now_unix_ms
-    )
+    health = _health_of(service, context)
     if stopped := health.disk_stop(DISK_STOP_MS_MIN):
         assert stopped.task is not None
         host = context.name_of(stopped.task.node_id)
@@ -52,6 +50,20 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
         yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
         yield from _of_image(service, context.images.get(service.meta.id))
+
+
+def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealth:
+    return ServiceHealth(service, context.store.table(objects.Task).by("service", service.meta.id), context.now_unix_ms)
+
+
+def _sibling(service: objects.Service, context: HealthContext, name: str) -> objects.Service | None:
+    return context.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
+
+
+def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
+    """Yields the health of each existing service in `depends_on`."""
+    found = (_sibling(service, context, each.service) for each in service.spec.depends_on)
+    return (_health_of(each, context) for each in found if each is not None)
 
 
 def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
@@ -148,15 +160,10 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
     """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
     store, service = context.store, health.service
-    tasks_of = partial(store.table(objects.Task).by, "service")
-
-    def find(name: str) -> objects.Service | None:
-        return store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
-
+    find, tasks_of = partial(_sibling, service, context), partial(store.table(objects.Task).by, "service")
     if not health.ready or not (why := waits_for(service, find, tasks_of)):
         return None
-    needed = filter(None, (find(each.service) for each in service.spec.depends_on))
-    healths = (ServiceHealth(each, tasks_of(each.meta.id), context.now_unix_ms) for each in needed)
+    healths = _dependencies(service, context)
     failed = [each.service for each in healths if each.failed_run() or (each.is_down and not _is_starting(each))]
     return Problem(
         names.ROLLOUT_STUCK,
@@ -197,11 +204,8 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
             volume = volume_of(store, service.meta.tenant, service.app, spec_of(task), name)
             if volume is not None and _is_full(volume, context):
                 causes.append((volume.meta.id, names.VOLUME_FILLING))
-    for dependency in service.spec.depends_on:
-        other = store.table(objects.Service).unique("name", (service.meta.tenant, service.app, dependency.service))
-        if other is None:
-            continue
-        its = ServiceHealth(other, store.table(objects.Task).by("service", other.meta.id), context.now_unix_ms)
+    for its in _dependencies(service, context):
+        other = its.service
         if its.is_down:
             hosts |= _last_hosts(its)
             causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
