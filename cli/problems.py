@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Any, cast
 
 import grpc
 
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.printing import words
+from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
 from spec.words import in_tenant
 
 ASIDE_SECONDS_MAX = 2.0
 MENTIONED_MAX = 10
+CAUSES_MAX = 5
 
 
 def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
@@ -76,6 +77,17 @@ def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
     if len(lines) > MENTIONED_MAX:
         lines[MENTIONED_MAX:] = [f"and {len(lines) - MENTIONED_MAX} more: fairway why"]
     return lines
+
+
+def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[str]) -> None:
+    """Warns once of each root cause of these services' problems, with its next step."""
+    roots = (each.causes[-1] for each in problems if each.subject_id in service_ids and each.causes)
+    outside = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
+    for root in [*outside.values()][:CAUSES_MAX]:
+        advice = f"; {root.advice}" if root.advice else ""
+        output.warn(f"the cause is {_subject(root)}: {root.reason}{advice}")
+    if len(outside) > CAUSES_MAX:
+        output.warn(f"and {len(outside) - CAUSES_MAX} more causes: fairway why")
 
 
 def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:

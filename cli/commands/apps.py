@@ -13,8 +13,7 @@ from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, p
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
-from cli.printing.causes import warn_of_causes
-from cli.problems import app_state, problems_if_known, summaries
+from cli.problems import app_state, problems_if_known, summaries, warn_of_causes
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
 from cli.targets import list_apps

@@ -10,7 +10,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output, words
-from cli.progress.tasks import OUTAGE_SECONDS_MAX
+from cli.progress.streams import OUTAGE_SECONDS_MAX
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
 POLL_SECONDS = 0.5

@@ -20,10 +20,9 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import output, words
-from cli.printing.causes import warn_of_causes
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
-from cli.problems import problems_if_known
+from cli.problems import problems_if_known, warn_of_causes
 from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.serving import check_serving
 from cli.progress.settling import Settling

@@ -9,11 +9,11 @@ from operator import methodcaller
 
 from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.progress.streams import OUTAGE_SECONDS_MAX
 from proto import control_pb2
 from proto.process.backoff import Backoff
 from proto.rules.task_listings import whole_listings
 
-OUTAGE_SECONDS_MAX = 60.0
 _BACKOFF_SECONDS_MIN = 0.1
 _BACKOFF_SECONDS_MAX = 2.0
 
