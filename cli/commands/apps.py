@@ -34,7 +34,7 @@ class Listing(NamedTuple):
 def ls(options: argparse.Namespace) -> int:
     cluster = connect(options)
     apps = list_apps(cluster)
-    known = problems_if_known(cluster) if apps and not options.quiet and options.output != "json" else None
+    known = problems_if_known(cluster) if apps and not options.quiet else None
     now = time.time_ns() // 1_000_000
     code = output.print_list(
         options,
@@ -51,6 +51,7 @@ def ls(options: argparse.Namespace) -> int:
             app_state(view, known),
         ),
         lambda view: view.app.meta.tenant,
+        lambda view: {"state": app_state(view, known)},
     )
     _mention_other_tenants(options, cluster, apps)
     return code

@@ -79,9 +79,10 @@ def print_list(
     headings: Sequence[str],
     row: Callable[[M], Sequence[str]],
     tenant: Callable[[M], str] | None = None,
+    more: Callable[[M], dict[str, Any]] = lambda _: {},
 ) -> int:
     """What `ls` prints: a name per line with --quiet, else JSON or a table. `tenant`: of an item, for the column that
-    --all-tenants adds. Returns the exit status."""
+    --all-tenants adds. `more`: further JSON fields of an item. Returns the exit status."""
     if tenant is not None and (getattr(options, "all_tenants", False) or getattr(options, "tenant", "") == ALL_TENANTS):
         if options.quiet:  # a script would pass the names to a command in another tenant
             raise CommandFailed(
@@ -93,7 +94,7 @@ def print_list(
     if options.quiet:
         print("".join(f"{name(each)}\n" for each in items), end="")
     elif options.output == "json":
-        print_items(items)
+        print_json([plain(each) | more(each) for each in items])
     else:
         print_table(headings, map(row, items))
     return EXIT_OK

@@ -41,6 +41,7 @@ def test_all_voters_show_an_outage_and_what_only_a_host_reports(make):
     for name, state in (("web", "down"), ("api", "warning"), ("slow", "starting"), ("fine", "healthy")):
         assert cluster.json("show", f"shop/{name}")["state"] == state
     assert reasons["shop/web"] in cluster.fairway("show", "shop/web").stdout
+    assert [each["state"] for each in cluster.json("ls")] == ["down"]
 
 
 def test_doctor_shows_the_problems_of_services_without_a_leader(make):
