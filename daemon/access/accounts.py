@@ -314,8 +314,8 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
-    actors = {actor_of(each) for each in (account, *old_secrets)}
-    made = [each for each in store.table(Account) if each.created_by in actors and each not in old_secrets]
+    others = (each for each in store.table(Account) if each not in (before, *old_secrets))
+    made = [each for each in others if actor_of(account) in (each.created_by, each.created_by.partition(":old-")[0])]
     if usable := [
         each.meta.name for each in made if state_of(each, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:

@@ -60,9 +60,14 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
 
 
 def plan_end_overlaps(draft: Draft, revocation_key: bytes) -> None:
-    """Revokes and deletes the accounts of old secrets that no longer work."""
-    old = (each for each in draft.store.table(Account) if each.HasField("old_secret"))
-    for each in [each for each in old if state_of(each, draft.now_unix_ms) is not State.ACTIVE][:PRUNED_AT_ONCE_MAX]:
+    """Revokes and deletes the accounts of old secrets that no longer work, or whose token an older leader revoked."""
+
+    def has_ended(old: Account) -> bool:
+        token = draft.store.get(Account, old.old_secret.successor_id)
+        return token is None or bool(token.revoked_unix_ms) or state_of(old, draft.now_unix_ms) is not State.ACTIVE
+
+    ended = [each for each in draft.store.table(Account) if each.HasField("old_secret") and has_ended(each)]
+    for each in ended[:PRUNED_AT_ONCE_MAX]:
         _end(draft, each, revocation_key)
 
 

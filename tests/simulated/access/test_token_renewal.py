@@ -110,6 +110,27 @@ def test_an_old_secret_has_the_grants_of_its_token(single):
         assert "the old secret of a renewed token" in single.fairway(*command, ok=False).stderr
 
 
+def test_an_old_secret_ends_after_an_older_leader_has_revoked_its_token(single, monkeypatch):
+    old = create_token(single, "ci", "--role", "viewer")
+    renew(single, "--overlap", "30d")
+    with monkeypatch.context() as patched:
+        patched.setattr("daemon.access.accounts.old_secrets_of", lambda *_: [])
+        single.fairway("auth", "revoke", "ci")
+    assert works(single, old)
+    single.sleep(601)
+    assert not works(single, old)
+
+
+def test_a_revocation_names_what_an_ended_secret_created_and_not_the_token_itself(single):
+    with with_token(old := create_token(single, "ci", "--role", "admin")):
+        new = renew(single)
+    with with_token(old):
+        create_token(single, "other", "--role", "viewer")
+    with with_token(new):
+        renew(single, "--overlap", "0")
+    assert "token/ci created other, which" in single.fairway("auth", "revoke", "ci").stderr
+
+
 def test_an_expired_token_is_renewed_without_reviving_its_secret(single):
     old = create_token(single, "ci", "--role", "viewer", "--valid", "10s")
     single.sleep(11)
