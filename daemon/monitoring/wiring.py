@@ -40,6 +40,7 @@ from daemon.server.api.host.host_routes import HostRoutesApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
 from proto.metrics_pb2 import MetricsPort
+from raft.store import Store
 
 
 def doctor(parts: Parts) -> Iterator[Feature]:
@@ -114,7 +115,9 @@ def _server(parts: Parts, port: int) -> MetricsServer:
     def voters() -> list[Leader]:
         return [*filter(None, [parts.link.leader()]), *parts.places.voters()]
 
-    store = parts.voter.store if parts.voter is not None else None
+    def store() -> Store | None:
+        return parts.voter.store if parts.voter is not None and parts.voter.has_vote else None
+
     scrapers = Scrapers(parts.identity, parts.revocations, store, parts.peers, voters)
     told = MetricsPort(number=port, open_to_tasks=parts.config.metrics.open_to_tasks)
     opened = partial(parts.reports.metrics_port, told)

@@ -69,11 +69,11 @@ class Scrapers:
         self,
         identity: Identity,
         revocations: RevocationCache,
-        store: Store | None,
+        store: Callable[[], Store | None],
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
-        """`store` is None on a worker. `voters` returns the voters to ask, in order."""
+        """`store` returns None on a host without a vote. `voters` returns the voters to ask then, in order."""
         self._identity, self._revocations, self._store = identity, revocations, store
         self._peers, self._voters = peers, voters
         self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
@@ -85,8 +85,8 @@ class Scrapers:
         asked = (
             self._by_certificate(certificate_der) if certificate_der and not authorization else _by_token(authorization)
         )
-        if self._store is not None:
-            reply = check_scraper(self._store, asked, clock.unix_ms())
+        if (store := self._store()) is not None:
+            reply = check_scraper(store, asked, clock.unix_ms())
         else:
             reply = await self._check_cached(asked, address)
         if reply.refusal:
@@ -124,7 +124,7 @@ class Scrapers:
             return known
         self._known.pop(key, None)
         if reply is None:
-            raise Refused("this worker reaches no voter that could check the credential", Kind.UNAVAILABLE)
+            raise Refused("this host reaches no voter that could check the credential", Kind.UNAVAILABLE)
         if reply.refusal:
             self._wrong.note(address, now_s * 1000)
         else:
