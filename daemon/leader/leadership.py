@@ -68,6 +68,7 @@ class Term:
     process_clock: ProcessClock
     orchestrator: Orchestrator
     faults: FaultController
+    voters: VoterController
     cleanup: contextlib.ExitStack  # closed when the term ends
 
     def is_busy(self) -> bool:
@@ -202,6 +203,7 @@ class Leadership:
         leases = VolumeLeases(writer, process_clock.now, sessions.last_heard_s)
         orchestrator = Orchestrator(writer, clock.unix_ms, RoundFaultBoundary(ORCHESTRATOR))
         faults = FaultController(writer, sessions, loops.boundaries)
+        voters = VoterController(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         leading: Term | None = None
         cleanup = contextlib.ExitStack()
         try:
@@ -219,7 +221,16 @@ class Leadership:
                     self._address_of,
                 )
                 self.current = leading = Term(
-                    sessions, writer, loops.failing, leases, liveness, process_clock, orchestrator, faults, cleanup
+                    sessions,
+                    writer,
+                    loops.failing,
+                    leases,
+                    liveness,
+                    process_clock,
+                    orchestrator,
+                    faults,
+                    voters,
+                    cleanup,
                 )
                 self._notify()
                 nursery.start_soon(process_clock.run)
@@ -242,7 +253,6 @@ class Leadership:
         )
         commit, loads = writer.commit, sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
-        voters = VoterController(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         orchestrator, weighing = leading.orchestrator, RoundFaultBoundary("load balancing")
         problems = VolumeProblems(writer, process_time_s, RoundFaultBoundary("volume problems"))
         autoscaler, canaries = (
@@ -288,7 +298,7 @@ class Leadership:
                 share_max=SHARE_MAX,
                 boundary=problems.boundary,
             ),
-            Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
+            Loop("voters", 1, leading.voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
             Loop("clock jumps", 1, ClockJumpController(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import shutil
 
 import grpc
 import pytest
@@ -17,13 +18,15 @@ from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub
 from proto.process.grpc_trio import call
 from proto.promotion_pb2 import PromoteNodeRequest, ReadClusterKeyRequest
-from tests.simulated import stretched
+from tests.simulated import metrics_port, stretched
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.audit.records import records
 from tests.simulated.builds import run_older_build
+from tests.simulated.repair.notes import back_up, database, reboot
 from tests.simulated.rotation import rotating
 from tests.simulated.rotation.rotating import identity_of
 from tests.simulated.volumes import replicated
+from tests.simulated.world.consensus.system import FakeSystem
 
 ON_WORKERS = """
 name: edge
@@ -43,6 +46,22 @@ def refused(cluster, host) -> str:
     done = cluster.fairway("node", "promote", host.name, ok=False)
     assert done.returncode == EXIT_FAILED and is_worker(cluster, host)
     return done.stderr
+
+
+def close_raft_port(monkeypatch, host) -> None:
+    """No host can reach this one's Raft port, and it reaches none."""
+    connect = FakeSystem.connect
+
+    async def unless_closed(system, address, port):
+        if address == host.address or system._thread.host is host:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        return await connect(system, address, port)
+
+    monkeypatch.setattr(FakeSystem, "connect", unless_closed)
+
+
+def voters(cluster) -> set[str]:
+    return {host.name for host in cluster.hosts if cluster.node(host).voter}
 
 
 def running(host) -> set[str]:
@@ -78,6 +97,47 @@ def test_a_fourth_host_becomes_a_spare_that_replaces_a_lost_voter(make_cluster):
     assert "host-1 votes now" in cluster.fairway("node", "promote", "host-1").stdout
     cluster["host-2"].cut_power()
     cluster.wait_stored(lambda: cluster.node(worker).voter, "the spare votes", 400)
+
+
+def test_a_host_with_a_closed_port_keeps_no_spare_from_voting(make_cluster, monkeypatch):
+    cluster = make_cluster(hosts=3, workers=2)
+    close_raft_port(monkeypatch, cluster["host-4"])
+    done = cluster.fairway("node", "promote", "host-4", "--timeout", "1m", ok=False)
+    assert done.returncode == EXIT_TIMED_OUT and "7444/tcp" in done.stderr
+    assert "host-5 is a spare" in cluster.fairway("node", "promote", "host-5", "--timeout", "2m").stdout
+    cluster["host-2"].cut_power()
+    cluster.wait_stored(lambda: voters(cluster) == {"host-1", "host-3", "host-5"}, "the spare votes", 400)
+
+
+def test_a_host_with_a_closed_port_does_not_leave_two_voters(make_cluster, monkeypatch):
+    cluster = make_cluster(hosts=1, workers=2)
+    cluster.fairway("node", "promote", "host-2")
+    with monkeypatch.context() as patched:
+        close_raft_port(patched, cluster["host-3"])
+        assert cluster.fairway("node", "promote", "host-3", "--timeout", "2m", ok=False).returncode == EXIT_TIMED_OUT
+        assert voters(cluster) == {"host-1"}
+        assert "host-3 gets no vote" in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+    assert cluster.json("node", "promote", "host-3")["voter_count"] == 3
+
+
+def test_a_spare_knows_the_tokens_that_were_made_after_it_caught_up(make_cluster):
+    cluster = make_cluster(hosts=3, workers=1)
+    cluster.fairway("node", "promote", "host-4")
+    cluster.sleep(10)
+    assert metrics_port.get(cluster, cluster["host-4"], metrics_port.viewer(cluster)).status == 200
+
+
+def test_a_backup_from_before_the_promotion_is_restored(make_cluster, tmp_path):
+    cluster = make_cluster(hosts=1, workers=1)
+    (passphrase := tmp_path / "passphrase").write_text("a passphrase that is long enough\n")
+    backup = back_up(cluster, str(passphrase))
+    cluster.fairway("node", "promote", "host-2")
+    reboot(cluster, lambda host: shutil.rmtree(database(host).parent), cluster["host-1"])
+    cluster.fairway("restore", backup, "--passphrase-file", str(passphrase), "--yes")
+    cluster.sleep(60)
+    assert "still has the cluster key" in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
+    assert "is a spare" in cluster.fairway("node", "promote", "host-2").stdout
+    cluster.wait_stored(lambda: not cluster.node(cluster["host-2"]).conditions, "its condition ends")
 
 
 def test_the_command_says_when_another_host_is_needed(make_cluster):

@@ -9,17 +9,19 @@ before it gets one again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 import trio
 
 from daemon.leader.voters.plan import VoterStep, plan_voters, record_voters, voter_nodes
 from daemon.leader.writer import Writer
+from daemon.node.errors import Kind, Refused
 from daemon.node.known_peers import peer_of, voter_peers
 from proto import objects_pb2 as objects
 from proto.process import beat
 from raft.cluster_level import level_of
 from raft.member import Member
+from raft.requests import CATCH_UP_ENTRIES, CATCH_UP_MS_MAX
 from raft.settings import Peer
 from raft.status import RaftStatus
 
@@ -40,6 +42,20 @@ class VoterController:
         self._addresses: dict[str, Peer] = {}  # what the log says of a voter's address, as far as this leader wrote it
         self._learners: dict[str, Peer] = {}
         self._seen_membership: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
+        self._behind_since_s: dict[str, float] = {}  # of each host without a vote that has yet to catch up
+
+    def next_step(self) -> VoterStep | None:
+        """Returns the change that is due. Hosts that have failed to catch up get no vote until they do."""
+        limit_s = trio.current_time() - CATCH_UP_MS_MAX / 1000
+        return self._plan({node_id for node_id, since_s in self._behind_since_s.items() if since_s <= limit_s})
+
+    def is_behind(self, node_id: str) -> bool:
+        """Returns whether this host without a vote has yet to receive the log."""
+        return node_id in self._behind_since_s
+
+    def send_log_again(self, node_id: str) -> None:
+        """Replicates the log to a host without a vote again, even if it has caught up before."""
+        self._seen_membership.pop(node_id, None)
 
     async def work(self) -> float | None:
         """Takes the next step if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
@@ -50,28 +66,45 @@ class VoterController:
         if status.lost_logs:
             await self._take_vote_of_lost_disk(status.lost_logs[0])
             return None
-        level = level_of(self._writer.store)
-        step = plan_voters(nodes, status.voters, status.leader_id or "", self._now_unix_ms(), self._replace_ms, level)
-        if step is not None:
+        if (step := self.next_step()) is not None:
             await self._change(step)
         voters = self._member.status().voters
         await self._writer.commit(lambda draft: record_voters(draft, voters))
+        if step is None and (blocked := self._plan()) is not None and blocked.add is not None:
+            self._report_stalled(nodes)
         in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
         ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
         return beat.until_idle_beat_s() if step is None and in_touch and ready and not self._learners else None
+
+    def _plan(self, stalled: Container[str] = ()) -> VoterStep | None:
+        store, status = self._writer.store, self._member.status()
+        nodes, leader_id = voter_nodes(store, status.voters), status.leader_id or ""
+        now_unix_ms = self._now_unix_ms()
+        return plan_voters(nodes, status.voters, leader_id, now_unix_ms, self._replace_ms, level_of(store), stalled)
+
+    def _report_stalled(self, nodes: list[objects.Node]) -> None:
+        """Raises Refused, so that `doctor` names a host whose vote the cluster needs and cannot get."""
+        for node in nodes:
+            if self.is_behind(node.meta.id) and node.state == objects.NODE_STATE_READY:
+                raise Refused(
+                    f"{node.meta.name} gets no vote, because it does not receive the cluster's state: can the leader "
+                    f"reach its port {node.raft_port}/tcp?",
+                    Kind.UNAVAILABLE,
+                )
 
     async def _take_vote_of_lost_disk(self, node_id: str) -> None:
         """Removes the vote of a host that lost its log. It can get a vote again like any newcomer."""
         logger.warning("voters: %s has lost its state: its vote is taken until it has caught up", node_id)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             await self._member.remove_voter(node_id)
-        self._seen_membership.pop(node_id, None)
+        self.send_log_again(node_id)
 
     async def _change(self, step: VoterStep) -> None:
         logger.info("voters: %s", step.message)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             if step.add is not None:
                 self._learners.pop(step.add.meta.id, None)
+                self.send_log_again(step.add.meta.id)  # if the change fails
                 await self._member.add_voter(peer_of(step.add))
             if step.remove:
                 await self._member.remove_voter(step.remove)
@@ -92,6 +125,12 @@ class VoterController:
         lag = {peer.node_id: peer.lag_entries for peer in status.peers}
         wanted = {
             node_id: peer for node_id, peer in voter_peers(self._writer.store).items() if node_id not in status.voters
+        }
+        close = {peer.node_id for peer in status.peers if peer.connected and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES}
+        self._behind_since_s = {
+            node_id: self._behind_since_s.get(node_id, trio.current_time())
+            for node_id in wanted.keys() - close
+            if self._seen_membership.get(node_id) != status.voters
         }
         for node_id in list(self._learners):
             if node_id not in wanted or lag.get(node_id) == 0:

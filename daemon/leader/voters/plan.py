@@ -10,7 +10,8 @@ largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
   catching up, then the old voter is removed;
 - five voters of which two are gone become three, which can lose one again; three never become one automatically,
   because two copies of the state are better than one;
-- voters move if zones are uneven by two or more.
+- voters move if zones are uneven by two or more;
+- a host that does not receive the log counts as down, so that it blocks no other newcomer.
 
 Each step is committed before the next is planned.
 """
@@ -18,7 +19,7 @@ Each step is committed before the next is planned.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.feature_level.plan import supported_level
@@ -52,14 +53,16 @@ def plan_voters(
     now_unix_ms: int,
     replace_ms: int,
     level: int = 1,
+    stalled: Container[str] = (),
 ) -> VoterStep | None:
     """Returns the next step, or None if none is needed.
 
     `voters`: node ids of the committed membership. `replace_ms`: how long a voter may be down. `level`: the
-    cluster's feature level; a host whose build supports less gets no vote.
+    cluster's feature level; a host whose build supports less gets no vote. `stalled`: node ids of the hosts
+    without a vote that do not receive the log.
     """
-    known = {node.meta.id: node for node in nodes}
     current = sorted(voters)
+    known = {node.meta.id: node for node in nodes if node.meta.id in current or node.meta.id not in stalled}
     for node_id in current:
         if node_id not in known:
             return VoterStep(f"{node_id} was removed from the cluster and loses its vote", remove=node_id)

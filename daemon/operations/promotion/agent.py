@@ -30,6 +30,10 @@ logger = logging.getLogger(__name__)
 
 ASK_S_MAX = 5.0
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
+DEMOTED = (
+    "is a worker in the restored state, but was promoted later and still has the cluster key; run "
+    "`fairway node promote` for it again"
+)
 
 
 class PromotionAgent:
@@ -45,12 +49,15 @@ class PromotionAgent:
         self._view, self._renewal, self._peers, self._leader = view, renewal, peers, leader
         self._identity, self._system, self._reports = renewal.identity, system, reports
         self._changed = Signal()
-        self._problem = ""
+        self._condition = ""
 
     def changed(self) -> None:
         """Signals that the view has changed."""
         if self._is_promoted():
             self._changed.set()
+        if self._identity.membership.voter and self._view.complete:
+            is_demoted = self._view.node(self._identity.node_id) is not None and not self._is_promoted()
+            self._set_condition(DEMOTED if is_demoted else "")
 
     async def wait_prepared(self) -> bytes:
         """Returns the cluster key once this host is promoted, has a voter's certificate, and has saved that key."""
@@ -67,11 +74,14 @@ class PromotionAgent:
 
     def report(self, problem: str) -> None:
         """Tells the cluster why this host does not run as a voter yet. An empty text clears that."""
-        if problem == self._problem:
+        self._set_condition(problem and f"cannot become a voter yet: {problem}")
+
+    def _set_condition(self, message: str) -> None:
+        if message == self._condition:
             return
-        self._problem, message = problem, f"cannot become a voter yet: {problem}"
-        self._reports.conditions(CONDITION, [NodeCondition(kind=CONDITION, message=message)] if problem else [])
-        if problem:
+        self._condition = message
+        self._reports.conditions(CONDITION, [NodeCondition(kind=CONDITION, message=message)] if message else [])
+        if message:
             logger.warning("this host %s", message)
 
     def _is_promoted(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from daemon.leader.voters.plan import plan_voters, voter_nodes
+from daemon.leader.voters.plan import VoterStep
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.known_peers import has_voter_role
@@ -20,7 +20,6 @@ from daemon.state.tasks import alive
 from proto import objects_pb2 as objects
 from proto.host_pb2 import RaftMember
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
-from raft.cluster_level import level_of
 from raft.store import Store
 from spec.words import in_tenant, names_text
 
@@ -92,12 +91,11 @@ def progress(
     node: objects.Node,
     answer: RaftMember | None,
     voters: Sequence[str],
-    leader_id: str,
-    now_unix_ms: int,
-    replace_ms: int,
+    step: VoterStep | None,
+    is_behind: bool,
 ) -> PromoteNodeReply:
-    """Returns how far a host of role voter is. `answer` is its own Raft status, or None if it gave none. The other
-    arguments are those of `plan_voters`. Raises Refused for a worker, or a host that is down."""
+    """Returns how far a host of role voter is. `answer` is its own Raft status, or None if it gave none. `step` is
+    the change of voters that is due. Raises Refused for a worker, or a host that is down."""
     if not has_voter_role(node):
         raise Refused(f"{node.meta.name} is a worker", Kind.NOT_POSSIBLE)
     if node.state == objects.NODE_STATE_DOWN:
@@ -105,11 +103,10 @@ def progress(
             f"{node.meta.name} is down; it has the role voter already, and takes it up when it is back",
             Kind.NOT_POSSIBLE,
         )
-    reply = PromoteNodeReply(node=node, voter_count=len(voters), waiting_for=_host_pending(node, answer))
+    reply = PromoteNodeReply(node=node, voter_count=len(voters), waiting_for=_host_pending(node, answer, is_behind))
     reply.node.ClearField("wrapped_cluster_key")
     votes = node.meta.id in voters
     if not reply.waiting_for and not (votes and len(voters) % 2):  # an even number is only a step on the way
-        step = plan_voters(voter_nodes(store, voters), voters, leader_id, now_unix_ms, replace_ms, level_of(store))
         reply.waiting_for = f"the voters are changing: {step.message}" if step is not None else ""
     if not reply.waiting_for and votes != node.voter:
         reply.waiting_for = "the voters are changing"
@@ -120,7 +117,7 @@ def progress(
     return reply
 
 
-def _host_pending(node: objects.Node, answer: RaftMember | None) -> str:
+def _host_pending(node: objects.Node, answer: RaftMember | None, is_behind: bool) -> str:
     """Returns what the host itself has yet to do, or "" if it takes part in consensus."""
     name = node.meta.name
     if answer is None or node.state != objects.NODE_STATE_READY:
@@ -130,6 +127,6 @@ def _host_pending(node: objects.Node, answer: RaftMember | None) -> str:
         return f"{name} {problem or 'has not restarted as a voter yet'}"
     if answer.error:
         return f"{name} takes no part in consensus: {answer.error}"
-    if not answer.applied_revision:
+    if is_behind or not answer.applied_revision:
         return f"{name} has not received the cluster's state on its port {node.raft_port}/tcp yet"
     return ""

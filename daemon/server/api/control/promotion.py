@@ -9,7 +9,7 @@ from daemon.operations.promotion.plan import plan_promote, progress
 from daemon.state.lookup import find_node
 from proto.host_pb2 import RaftMember, ReadRaftRequest
 from proto.objects_pb2 import Node
-from proto.process import clock, grpc_trio
+from proto.process import grpc_trio
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
 ASK_S_MAX = 2.0
@@ -24,8 +24,10 @@ class ControlPromotion:
         answer = await _raft_status(call, find_node(call.store, request.node))
         store = await call.current_store()
         node, voters = find_node(store, request.node), call.member.status().voters
-        replace_ms = call.config.timing.voter_replace_ms
-        return progress(store, node, answer, voters, call.identity.node_id, clock.unix_ms(), replace_ms)
+        controller = call.leading().voters
+        if answer is not None and not answer.applied_revision:  # each attempt of the host begins with an empty log
+            controller.send_log_again(node.meta.id)
+        return progress(store, node, answer, voters, controller.next_step(), controller.is_behind(node.meta.id))
 
 
 async def _raft_status(call: Call, node: Node) -> RaftMember | None:
