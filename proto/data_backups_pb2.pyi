@@ -482,6 +482,7 @@ class BackupResult(_message.Message):
     ADDED_BYTES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     FINISHED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    UNCHECKED_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """empty: success"""
     postponed: _builtins.bool
@@ -491,6 +492,8 @@ class BackupResult(_message.Message):
     added_bytes: _builtins.int
     """before compression"""
     finished_unix_ms: _builtins.int
+    unchecked: _builtins.bool
+    """the service started on the restored data, and has nothing that checks it"""
     @_builtins.property
     def snapshot(self) -> Global___BackupSnapshot:
         """also with an error, if one was made"""
@@ -508,10 +511,11 @@ class BackupResult(_message.Message):
         added_bytes: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         finished_unix_ms: _builtins.int = ...,
+        unchecked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "postponed", b"postponed", "snapshot", b"snapshot", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "postponed", b"postponed", "snapshot", b"snapshot", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

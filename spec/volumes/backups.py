@@ -182,6 +182,8 @@ def restore_words(run: BackupRun) -> str:
     """Of a restore or drill that has worked."""
     took = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
     started = ", and its service worked on it" * run.staged
+    if run.result.unchecked:
+        started = ", and its service started on it; no health check or `check` command shows whether it works"
     return f"backup {run.restore.id[:ID_CHARACTERS]} was restored in {took}{started}"
 
 

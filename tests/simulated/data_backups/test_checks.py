@@ -213,6 +213,37 @@ def test_a_scheduled_drill_raises_an_alert_until_one_works(one: Cluster) -> None
     assert status(data).restored.drill_of == data.id
 
 
+def test_a_drill_watches_a_service_without_a_check_and_says_so(one: Cluster) -> None:
+    add_target(one)
+    one.load_image()
+    command = ["sh", "-c", "sleep 20 && test ! -e /data/broken && exec sleep infinity"]
+    volumes = {"data": {"x-fairway": {"backup": YEARLY}}}
+    one.deploy(compose("db", volumes, entrypoint=command))
+    one.fairway(*BACK_UP)
+    for said in (one.fairway(*DRILL).stdout, one.fairway("volume", "backups", "db/data").stdout):
+        assert "no health check or `check` command shows whether it works" in said and "worked on it" not in said
+    one.deploy(compose("db", volumes, entrypoint=command, healthcheck={"test": ["CMD", "true"], "interval": "1s"}))
+    assert "its service worked on it" in one.fairway(*DRILL).stdout
+    one.deploy(compose("db", volumes, entrypoint=command), "--settle", "25s")
+    write(one, broken="")
+    one.fairway(*BACK_UP)
+    assert "its service has ended on the restored data" in one.fairway(*DRILL, ok=False).stdout
+
+
+def test_a_volume_that_was_removed_and_restored_has_its_backup(one: Cluster) -> None:
+    add_target(one)
+    deployed(one, YEARLY)
+    write(one, rows="first")
+    one.fairway(*BACK_UP)
+    one.fairway("rm", "db", "--volumes", "--yes")
+    one.poll(lambda: not stored_volumes(one), "the volume is gone")
+    deployed(one, YEARLY)
+    assert "no backup yet" in one.fairway(*VERIFY, ok=False).stdout
+    one.fairway("scale", "db/s=0")
+    one.fairway("volume", "restore", "db/data", "--replace")
+    assert "FAILED" not in one.fairway(*VERIFY).stdout
+
+
 def test_a_drill_of_files_starts_the_service_on_them(one: Cluster) -> None:
     add_target(one)
     one.load_image()

@@ -23,7 +23,7 @@ from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
-from proto.objects_pb2 import DESIRED_STATE_RUNNING, Volume
+from proto.objects_pb2 import DESIRED_STATE_RUNNING, HEALTH_HEALTHY, Volume
 from proto.process import clock, durable
 from proto.volume_data_pb2 import VolumeTarget
 from spec.volumes.backup_recipes import RECIPES
@@ -35,6 +35,7 @@ from storage.restic.process import ResticFailure, Write
 
 POLL_S = 0.25
 SETTLE_S = 3.0  # a service without a health check is ready at once
+UNCHECKED_DRILL_S = 60.0  # for so long a drill watches a service that has no check at all
 TASK_S_MAX = 600.0  # until a task is ready, or has stopped
 
 
@@ -84,7 +85,8 @@ class Restorer:
             await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
             task_id, hooks = await self._start(work, stage, fresh)
             await self.hooks.check(task_id, hooks, drill=bool(run.drill_of))
-            await trio.sleep(SETTLE_S)
+            result.unchecked = not _is_checked(work, task_id, hooks)
+            await trio.sleep(UNCHECKED_DRILL_S if result.unchecked and run.drill_of else SETTLE_S)
             if task_id not in self.gate.held:
                 raise StorageFailure("its service has not stayed healthy on the restored data")
             volume_import.put_in_place(path, replace=True)
@@ -166,6 +168,14 @@ class Restorer:
 def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
     """Returns whether the service with these hooks takes part in the restore."""
     return hooks.HasField("load") or not run.load
+
+
+def _is_checked(work: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
+    """Returns whether a health check, a probe or a command has shown that the task works."""
+    has_command = hooks.HasField("ready") or (bool(work.job.run.drill_of) and hooks.HasField("check"))
+    return has_command or any(
+        each.status.health == HEALTH_HEALTHY for each in work.users() if each.task.meta.id == task_id
+    )
 
 
 async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str = "") -> Path:

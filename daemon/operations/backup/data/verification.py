@@ -172,6 +172,8 @@ class Verifier:
         """Checks that the last good backup exists. One that is failing or has shrunk has an alert of its own."""
         status = status_of(subject)
         good = status.good.snapshot
+        if isinstance(subject, Volume) and not good.id and status.restored.restore.volume == full_name(subject):
+            good = status.restored.restore  # of an earlier volume of this name
         if good.target != self.target.meta.name:
             if isinstance(subject, BackupTarget) or subject.backup.cron:
                 await self._report(name, "it has a schedule, and no backup yet", failed=True)
