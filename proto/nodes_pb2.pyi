@@ -941,6 +941,7 @@ class DaemonLife(_message.Message):
     STOP_FIELD_NUMBER: _builtins.int
     UPGRADING_FIELD_NUMBER: _builtins.int
     STOP_ID_FIELD_NUMBER: _builtins.int
+    CHANGING_ROLE_FIELD_NUMBER: _builtins.int
     last_end: Global___DaemonLife.End.ValueType
     """of the fairwayd before this one"""
     stop: Global___DaemonLife.Stop.ValueType
@@ -948,6 +949,8 @@ class DaemonLife(_message.Message):
     """another build is on trial, and the host may still go back"""
     stop_id: _builtins.str
     """random, with `stop`"""
+    changing_role: _builtins.bool
+    """with `stop`: it was promoted, and starts again at once"""
     def __init__(
         self,
         *,
@@ -955,10 +958,11 @@ class DaemonLife(_message.Message):
         stop: Global___DaemonLife.Stop.ValueType = ...,
         upgrading: _builtins.bool = ...,
         stop_id: _builtins.str = ...,
+        changing_role: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_end", b"last_end", "stop", b"stop", "stop_id", b"stop_id", "upgrading", b"upgrading"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changing_role", b"changing_role", "last_end", b"last_end", "stop", b"stop", "stop_id", b"stop_id", "upgrading", b"upgrading"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,12 +8,14 @@ import shutil
 
 import grpc
 import pytest
+import trio
 
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import serves_api
 from daemon.node.identity.identity import CLUSTER_KEY_FILE, Identity
 from daemon.operations.join.server import JoinServer
+from daemon.server.cluster_host import ClusterHost
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub
 from proto.process.grpc_trio import call
@@ -179,6 +181,22 @@ def test_a_crash_at_any_step_is_survived(make_cluster, step, victim):
     cluster.wait_steady()
     assert len(containers) == 1 and running(worker) == containers
     rotating.assert_all_current(cluster)
+
+
+def test_a_host_that_is_slow_to_restart_keeps_its_tasks(make_cluster, monkeypatch):
+    cluster = make_cluster(hosts=3, workers=1)
+    cluster.load_image()
+    cluster.deploy(ON_WORKERS.replace("node.role == worker", "node.hostname == host-4"))
+    containers, start = running(cluster["host-4"]), ClusterHost.run
+
+    async def start_late(*arguments, **options):
+        await trio.sleep(45)
+        return await start(*arguments, **options)
+
+    monkeypatch.setattr(ClusterHost, "run", start_late)
+    assert "is a spare" in cluster.fairway("node", "promote", "host-4").stdout
+    cluster.wait_steady()
+    assert running(cluster["host-4"]) == containers and not cluster.node(cluster["host-4"]).life.changing_role
 
 
 def test_a_promotion_goes_on_when_a_lost_host_returns(make_cluster):

@@ -275,6 +275,8 @@ def _evaluate(
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
+    if node.life.changing_role and silent_s <= UPGRADE_S_MAX:
+        return objects.NODE_STATE_SILENT, "its fairwayd restarts as a voter"
     if min(silent_s, now_s - signals.started_s) > limits.restart_s and not holding:
         why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, why

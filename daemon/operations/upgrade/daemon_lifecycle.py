@@ -64,9 +64,13 @@ class DaemonLifecycle:
                 await trio.sleep(REPORT_POLL_S)
         return self._now.stop_id
 
+    def begin_role_change(self) -> None:
+        """Marks the next reported stop as one after which the daemon starts again by itself."""
+        self._now.changing_role = True
+
     def cancel_stop(self) -> None:
         """Forgets the reported stop, when only the daemon's components restart."""
-        self._now.stop, self._now.stop_id = DaemonLife.STOP_UNSPECIFIED, ""
+        self._now.stop, self._now.stop_id, self._now.changing_role = DaemonLife.STOP_UNSPECIFIED, "", False
 
 
 def _mark(path: Path, *, running: bool) -> None:

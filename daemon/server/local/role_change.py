@@ -59,6 +59,7 @@ class RoleChange:
                 return
             logger.info("this host was promoted, and restarts its components as a voter")
             self._failure = ""
+            self._life.begin_role_change()
             await announce_shutdown(parts, self._life)  # so that the leases of its volumes outlast the restart
             if parts.agent.removed_from_cluster.is_set():
                 self._life.cancel_stop()
