@@ -55,9 +55,8 @@ def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None
         return "unknown"
     if known.problems:
         return _state(max(each.state for each in known.problems))
-    spec = view.service.spec
-    wanted = {objects_pb2.SERVICE_KIND_REPLICATED: spec.replicas, objects_pb2.SERVICE_KIND_GLOBAL: view.running}
-    return "healthy" if wanted.get(spec.kind, True) else "stopped"
+    is_job = view.service.spec.kind not in (objects_pb2.SERVICE_KIND_REPLICATED, objects_pb2.SERVICE_KIND_GLOBAL)
+    return "healthy" if view.running or is_job else "stopped"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:

@@ -1966,6 +1966,7 @@ class Volume(_message.Message):
     CONVERSION_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
+    OUT_OF_INODES_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     BACKUP_STATUS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
@@ -1999,6 +2000,8 @@ class Volume(_message.Message):
     """
     full: _builtins.bool
     """its file system had no space left when it was last mounted"""
+    out_of_inodes: _builtins.bool
+    """with `full`: it had bytes left, and no inodes"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -2088,12 +2091,13 @@ class Volume(_message.Message):
         conversion: _storage_pb2.VolumeConversion | None = ...,
         problems: _abc.Iterable[_storage_pb2.VolumeProblem] | None = ...,
         full: _builtins.bool = ...,
+        out_of_inodes: _builtins.bool = ...,
         backup: _backup_policy_pb2.BackupPolicy | None = ...,
         backup_status: _data_backups_pb2.BackupStatus | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "search", b"search", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -926,6 +926,7 @@ class VolumeReport(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     UNKNOWN_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
+    OUT_OF_INODES_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     claim: _builtins.int
     """its number; 0: a folder without one"""
@@ -939,6 +940,8 @@ class VolumeReport(_message.Message):
     """the problem is that its data are not on this host"""
     full: _builtins.bool
     """its file system has no space left; absent: not measured under this claim"""
+    out_of_inodes: _builtins.bool
+    """with `full`: it has bytes left, and no inodes"""
     @_builtins.property
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]: ...
     @_builtins.property
@@ -971,10 +974,11 @@ class VolumeReport(_message.Message):
         missing: _builtins.bool = ...,
         unknown_snapshots: _abc.Iterable[_builtins.str] | None = ...,
         full: _builtins.bool | None = ...,
+        out_of_inodes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "csi", b"csi", "full", b"full"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "missing", b"missing", "problem", b"problem", "released", b"released", "unknown_snapshots", b"unknown_snapshots", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "missing", b"missing", "out_of_inodes", b"out_of_inodes", "problem", b"problem", "released", b"released", "unknown_snapshots", b"unknown_snapshots", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__full: _TypeAlias = _typing.Literal["full"]  # noqa: Y015
     _WhichOneofArgType__full: _TypeAlias = _typing.Literal["_full", b"_full"]  # noqa: Y015

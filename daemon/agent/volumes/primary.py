@@ -317,6 +317,7 @@ class Primary(Role):
             return math.inf
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
+            self.report.out_of_inodes = self.report.full and not space.lacks_bytes(status, self.volume.full)
         return max(beat.due(MEASURE_S) - trio.current_time(), 0)
 
     async def _unmount_if_idle(self) -> float:

@@ -14,12 +14,13 @@ _calls = DiskCalls()
 
 def is_full(status: os.statvfs_result, was_full: bool) -> bool:
     """Returns whether under 1% (at most 64 MiB) or 16 inodes are free. Clearing takes twice that, to avoid flapping."""
-    times = 2 if was_full else 1
-    reserve_bytes = min(status.f_blocks * status.f_frsize // 100, RESERVE_BYTES_MAX)
     counts_inodes = status.f_files > 0  # btrfs does not
-    return status.f_bavail * status.f_frsize < times * reserve_bytes or (
-        counts_inodes and status.f_favail < times * RESERVE_INODES
-    )
+    return lacks_bytes(status, was_full) or (counts_inodes and status.f_favail < (1 + was_full) * RESERVE_INODES)
+
+
+def lacks_bytes(status: os.statvfs_result, was_full: bool) -> bool:
+    reserve_bytes = min(status.f_blocks * status.f_frsize // 100, RESERVE_BYTES_MAX)
+    return status.f_bavail * status.f_frsize < (1 + was_full) * reserve_bytes
 
 
 async def measure(driver: Driver) -> os.statvfs_result | None:

@@ -48,7 +48,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
         note_detached(volume)
     if report.HasField("full"):
-        volume.full = report.full
+        volume.full, volume.out_of_inodes = report.full, report.out_of_inodes
     told = {each.id: each for each in report.copies}
     for each in volume.copies:
         if (news := told.get(each.id)) is not None:

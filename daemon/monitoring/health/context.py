@@ -8,6 +8,7 @@ from functools import cached_property
 
 from daemon.monitoring.doctor.findings.addresses import HostAddresses
 from daemon.monitoring.health.paths import BlockedPaths, FailingPath, failing_paths
+from daemon.node.host.conditions import CONTAINERD
 from daemon.state.cordons import cordons_of
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
@@ -48,6 +49,11 @@ class HealthContext:
     def addresses(self) -> HostAddresses:
         return HostAddresses.of(self.store)
 
+    @cached_property
+    def without_runtime(self) -> set[str]:
+        """Returns the ids of the ready hosts whose containerd does not answer, so that nobody watches their tasks."""
+        return {each.meta.id for each in self.store.table(objects.Node).where(_lacks_runtime)}
+
     def node(self, node_id: str) -> objects.Node | None:
         return self.store.get(objects.Node, node_id)
 
@@ -87,3 +93,7 @@ class HealthContext:
             if cordon.availability == objects.AVAILABILITY_DRAINING and now - cordon.since_unix_ms < AWAY_MS_MAX:
                 return True
         return False
+
+
+def _lacks_runtime(node: objects.Node) -> bool:
+    return node.state == objects.NODE_STATE_READY and any(each.kind == CONTAINERD for each in node.conditions)

@@ -44,6 +44,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found = list(_of_tasks(health, context))
     found += _of_absent_hosts(health, context)
     found += _of_paths(health, context)
+    found += _of_serving_tasks(health, context)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
     if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
@@ -100,6 +101,8 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if short := health.shortfall():
         starting = _is_starting(health)
         yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
+    elif _has_clients(service) and (over := health.completion()):
+        yield problem(names.BELOW_REPLICAS, over, critical=not health.ready)
     if held := _held_version(health, context):
         yield held
     if stuck := health.stuck_rollout():
@@ -112,7 +115,37 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if failed := health.failed_run():
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
-        yield Problem(names.JOB_FAILED, service, excused=True)
+        before = health.failure_before_run()
+        yield (
+            problem(names.JOB_FAILED, before, excused=True)
+            if before
+            else Problem(names.JOB_FAILED, service, excused=True)
+        )
+
+
+def _has_clients(service: objects.Service) -> bool:
+    return has_routes(service) or any(port.published for port in service.spec.ports)
+
+
+def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+    """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
+    service, ready = health.service, [task for task in health.tasks if wanted(task) and task.status.ready]
+    if found := health.tolerated_failure():
+        assert found.task is not None
+        critical = all(task.status.health == objects.HEALTH_UNHEALTHY for task in ready)
+        host = context.name_of(found.task.node_id)
+        yield Problem(names.TASKS_UNHEALTHY, service, found.message, found.advice, critical, task=found.task, node=host)
+    elif ids := sorted({task.node_id for task in ready} & context.without_runtime):
+        hosts = names_text(sorted(map(context.name_of, ids)), "hosts")
+        yield Problem(
+            names.TASKS_UNHEALTHY,
+            service,
+            f"it is not known whether its tasks on {hosts} still run, since containerd does not answer there",
+            "an admin of the cluster must repair containerd there",
+            excused=context.any_planned(ids),
+            causes=[(node_id, names.HOST_UNHEALTHY) for node_id in ids],
+            node=context.name_of(ids[0]),
+        )
 
 
 def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:

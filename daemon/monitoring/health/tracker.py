@@ -82,6 +82,8 @@ class HealthTracker:
             self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
         )
         due |= context.failing_paths.keys() | context.blocked_paths.service_ids()
+        tasks = self._store.table(objects.Task)
+        due.update(task.service_id for node_id in context.without_runtime for task in tasks.by("node", node_id))
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay

@@ -182,3 +182,51 @@ def test_a_global_service_whose_only_host_is_lost(make):
     cluster.fairway("node", "rm", "--force", "host-2")
     cluster.sleep(5)
     assert cluster.json("show", "shop/agent")["state"] == "stopped"
+
+
+def test_an_unhealthy_task_that_is_kept(make):
+    cluster = make()
+    check = {"test": ["CMD", "test", "!", "-e", "/data/bad"], "interval": "1s"}
+    kept = {"healthcheck": check, "volumes": ["data:/data"], "x-fairway": {"probes": {"on_unhealthy": "keep"}}}
+    watch = Watch(cluster)
+    cluster.deploy(
+        app(volumes={"data": {}}, web=runs("sleep 30; touch /data/bad; sleep 200; rm /data/bad; sleep 9000") | kept)
+    )
+    assert "the health check of web.1 fails" in watch.fires("tasks-unhealthy", "shop/web").reason
+    assert cluster.json("ls")[0]["state"] == "degraded" and "web.1" in cluster.fairway("doctor", ok=False).stdout
+    watch.all_resolve()
+
+
+def test_tasks_on_a_host_whose_containerd_is_gone_are_not_called_healthy(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(app(web={}))
+    cluster["host-1"].containerd.kill()
+    assert "Affected: shop/web" in watch.fires("host-unhealthy", "host-1").reason
+    assert cluster.json("ls")[0]["state"] == "degraded"
+    assert "systemctl status containerd" in cluster.fairway("why", "shop").stdout
+    cluster["host-1"].containerd.start()
+    watch.all_resolve()
+    assert watch.news == [("host-unhealthy", "host-1")]
+
+
+def test_a_server_that_exits_with_0_for_good_is_down_and_a_script_is_stopped(make):
+    cluster = make()
+    watch, once = Watch(cluster), {"restart": "on-failure"}
+    cluster.deploy(app(web=runs("sleep 200", ports=["8080:80"], **once), script=runs("true", **once)), "--detach")
+    cluster.sleep(400)
+    assert watch.news == [("below-replicas", "shop/web")]
+    assert [cluster.json("show", f"shop/{name}")["state"] for name in ("web", "script")] == ["down", "stopped"]
+    assert "`fairway restart shop/web`" in cluster.fairway("why", "shop").stdout
+    cluster.fairway("restart", "shop/web", "--detach")
+    cluster.wait_stored(lambda: cluster.json("show", "shop/web")["running"], "it runs again")
+
+
+def test_a_job_that_always_fails_is_not_healthy_while_it_runs_again(make):
+    cluster = make()
+    cluster.deploy(app(job=runs("sleep 30; exit 1", deploy={"mode": "replicated-job"}, restart="no")), "--detach")
+    Watch(cluster).fires("job-failed")
+    cluster.fairway("trigger", "shop/job", "--detach")
+    cluster.sleep(5)
+    assert cluster.json("ls")[0]["state"] == "degraded"
+    assert "its last finished run, 1, has failed" in cluster.fairway("why", "shop").stdout

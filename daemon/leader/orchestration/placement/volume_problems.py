@@ -124,11 +124,14 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         return
     if volume.full:
         overhead = ", which include snapshots and the file system's overhead" * (driver_of(volume.storage) == IMAGE)
+        message, surplus = f"no space left in its {bytes_text(volume.size_bytes)}{overhead}", "files or snapshots"
+        if volume.out_of_inodes:
+            message, surplus = "no inodes left: it has space, but cannot hold more files", "small files"
         yield VolumeProblem(
             kind="full",
             level=ERROR,
-            message=f"no space left in its {bytes_text(volume.size_bytes)}{overhead}",
-            advice=f"delete files or snapshots, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
+            message=message,
+            advice=f"delete {surplus}, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
         )
     elif driver_of(volume.storage) == LOCAL and not volume.driver_options:
         name = volume.pool or DEFAULT_POOL

@@ -12,7 +12,17 @@ from daemon.monitoring.doctor.findings.jobs import why_overdue
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import WINDOW_MS_DEFAULT, age_key, alive, end_reason, ended, ran_for_ms, succeeded, wanted
+from daemon.state.tasks import (
+    WINDOW_MS_DEFAULT,
+    age_key,
+    alive,
+    done_well,
+    end_reason,
+    ended,
+    ran_for_ms,
+    succeeded,
+    wanted,
+)
 from daemon.state.tenants import advice_on, tenant_of
 from proto import objects_pb2 as objects
 from spec.words import duration_text, plural
@@ -72,6 +82,32 @@ class ServiceHealth:
             self._unready_since_unix_ms(),
         )
 
+    def completion(self) -> ServiceProblem | None:
+        """Reports tasks that have exited with 0 and are not started again."""
+        done = [task for task in self.unready if done_well(task)]
+        if not done or is_job(self.service.spec):
+            return None
+        last = max(done, key=_end_unix_ms)
+        return self._trouble(
+            f"{last.meta.name} has exited with code 0, and its restart policy does not start it again",
+            "see `fairway logs {name}`; `fairway restart {name}` starts it, and `restart: always` keeps it running",
+            last,
+            _end_unix_ms(last),
+        )
+
+    def tolerated_failure(self) -> ServiceProblem | None:
+        """Reports tasks that stay in service despite their health check, as `on_unhealthy: keep` asks."""
+        ready = (task for task in self.tasks if wanted(task) and task.status.ready)
+        failing = sorted((each for each in ready if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key)
+        if not failing:
+            return None
+        names = format_list(sorted(task.meta.name for task in failing))
+        return self._trouble(
+            f"the health check of {names} fails, and `on_unhealthy: keep` lets it serve ({failing[0].status.message})",
+            "see `fairway logs {name}`; `fairway restart {name}` replaces the tasks",
+            failing[0],
+        )
+
     def _unready_since_unix_ms(self) -> int:
         """Returns when the oldest series of failed or waiting tasks began, as far as the stored tasks tell."""
         firsts: dict[int, objects.Task] = {}
@@ -121,12 +157,22 @@ class ServiceHealth:
         runs = self.service.runs
         if not (is_job(self.service.spec) and runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED):
             return None
-        failed = (task for task in self.tasks if task.run == runs[-1].number and not succeeded(task))
+        return self._failure_of(runs[-1], "its last run", "; `fairway trigger {name}` runs it again")
+
+    def failure_before_run(self) -> ServiceProblem | None:
+        """Reports that the same version has failed in the last run before the one that is under way."""
+        last = next((each for each in reversed(self.service.runs) if each.outcome), objects.JobRun())
+        if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != self.service.generation:
+            return None
+        return self._failure_of(last, "it is running again, and its last finished run", "")
+
+    def _failure_of(self, run: objects.JobRun, which: str, more_advice: str) -> ServiceProblem:
+        failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
         return self._trouble(
-            f"its last run, {runs[-1].number}, has failed ({runs[-1].message})",
-            "`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again",
+            f"{which}, {run.number}, has failed ({run.message})",
+            "`fairway ps -a {name}` and `fairway logs {name}` say more" + more_advice,
             max(failed, key=age_key, default=None),
-            runs[-1].finished_unix_ms,
+            run.finished_unix_ms,
         )
 
     def overdue_run(self) -> ServiceProblem | None:

@@ -33,7 +33,7 @@ COPIED = Storage(driver="image", size_bytes=GIB, copies=1, interval_ms=4_000)
 class Watched(Model):
     """With the leader's loop for problems. `stalled`: no copy gets newer."""
 
-    stalled = full = False
+    stalled = full = out_of_inodes = False
 
     def elect(self):
         super().elect()
@@ -47,7 +47,7 @@ class Watched(Model):
 
     def _reports(self):
         for node_id, report in super()._reports():
-            report.full = self.full
+            report.full, report.out_of_inodes = self.full or self.out_of_inodes, self.out_of_inodes
             if self.stalled:
                 report.ClearField("copies")
             yield node_id, report
@@ -79,6 +79,7 @@ def test_sound_volumes_have_no_problem_from_their_creation_through_a_move():
     [
         ("stalled", "lags by more than the interval of 4 s"),
         ("full", "no space left in its 1 GiB"),
+        ("out_of_inodes", "no inodes left: it has space, but cannot hold more files"),
         ("cordoned", "no copy can take over: host-2 is cordoned"),
     ],
 )
