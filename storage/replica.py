@@ -75,6 +75,13 @@ def find_in(folder: Path) -> VolumeFind:
     return find
 
 
+def set_aside(folder: Path) -> Path:
+    """Renames the folder of a volume so that it counts as unused data, and returns its new path. Raises OSError."""
+    aside = folder.with_name(f"{ASIDE_PREFIX}{folder.name}-{time.time_ns()}")
+    durable.rename(folder, aside)
+    return aside
+
+
 def _read_record(folder: Path) -> Record:
     try:
         return Record(**json.loads((folder / RECORD).read_text()))
@@ -143,9 +150,8 @@ class Replica:
         record, folder = await self.record(), self.driver.folder
         if record.primary and not record.released:
             await self.driver.unmount()
-            aside = folder.with_name(f"{ASIDE_PREFIX}{folder.name}-{time.time_ns()}")
+            aside = await trio.to_thread.run_sync(set_aside, folder)
             log.warning("%s has data that the cluster does not know of; they are kept in %s", folder, aside)
-            await trio.to_thread.run_sync(durable.rename, folder, aside)
             return True
         return False
 

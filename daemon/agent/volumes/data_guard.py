@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
+from daemon.agent.volumes.rehearsal_data import RehearsalData
 from daemon.agent.volumes.role import RETRY_S, VolumeHost
 from proto.objects_pb2 import Volume
 from proto.process import beat
@@ -45,6 +46,7 @@ class DataGuard:
         self._host = host
         self._plain = plain
         self._open_claimed = open_claimed
+        self._rehearsal_data = RehearsalData(host.view, host.disks.folders)
         self._changed = Signal()
         self._poll_now = Signal()
         self._versions: tuple[int, ...] = ()
@@ -119,6 +121,7 @@ class DataGuard:
             look = self._poll_now.next
             if view.complete:
                 try:
+                    self._host.disks.set_aside_count += await self._rehearsal_data.update()
                     await self._report_folders()
                     await self._report_finds()
                     await self._report_unused()

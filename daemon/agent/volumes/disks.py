@@ -76,6 +76,14 @@ class Disks:
         self._unused: Sequence[UnusedData] = ()
         self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a hung disk blocks just one
 
+    @property
+    def folders(self) -> list[Path]:
+        """Returns the folders of the pools, that of the default pool first."""
+        return [
+            self._config.volumes_folder,
+            *(each.path for each in self._places.values() if each.name != DEFAULT_POOL),
+        ]
+
     def driver(self, volume: Volume, pool: str) -> Driver:
         """Returns the volume's driver. Raises StorageFailure if this host has no such pool."""
         place, kind = self._places.get(pool or DEFAULT_POOL), volume.storage.driver

@@ -1,0 +1,64 @@
+"""Keeps what a rehearsal wrote on this host from passing for the data of any other cluster.
+
+A rehearsal's volumes have the ids of the original's, and their folders stay when the host leaves. So the host records
+which volumes it had in a rehearsal, and sets their folders aside once it belongs to a cluster with another history.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from daemon.node.host.view import HostView
+from proto.process import durable
+from storage.replica import set_aside
+
+logger = logging.getLogger(__name__)
+
+RECORD = ".rehearsal"  # in the first pool: the id of the history, then those of its volumes, one on each line
+
+
+class RehearsalData:
+    def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
+        self._view, self._pools = view, pools
+        self._recorded: list[str] | None = None  # None: not read yet
+
+    async def update(self) -> int:
+        """Follows a complete view, and returns how many folders it has set aside. Raises OSError."""
+        if (cluster := self._view.cluster) is None:
+            return 0
+        if self._recorded is None:
+            self._recorded = await trio.to_thread.run_sync(self._read)
+        volume_ids, count, wanted = self._recorded[1:], 0, []
+        if self._recorded and self._recorded[0] not in cluster.histories:
+            count, volume_ids = await trio.to_thread.run_sync(self._set_aside, volume_ids), []
+        if cluster.rehearsal:
+            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(each.meta.id for each in self._view.volumes)})]
+        if wanted != self._recorded:
+            await trio.to_thread.run_sync(self._write, wanted)
+            self._recorded = wanted
+        return count
+
+    def _read(self) -> list[str]:
+        try:
+            return (self._pools[0] / RECORD).read_text(errors="replace").split()
+        except FileNotFoundError:
+            return []
+
+    def _write(self, lines: list[str]) -> None:
+        if lines:
+            durable.write(self._pools[0] / RECORD, "\n".join(lines).encode())
+        else:
+            (self._pools[0] / RECORD).unlink(missing_ok=True)
+            durable.sync(self._pools[0])
+
+    def _set_aside(self, volume_ids: Sequence[str]) -> int:
+        folders = [
+            pool / each for pool in self._pools for each in volume_ids if each.isalnum() and (pool / each).exists()
+        ]
+        for folder in folders:
+            logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, set_aside(folder))
+        return len(folders)
