@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -24,7 +25,7 @@ from spec.rehearsal import HELD_BACK
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.access.examples import stop_at_the_hosts
 from tests.simulated.backups import access, add_target
-from tests.simulated.data_backups.app import deployed, refused
+from tests.simulated.data_backups.app import deployed, read, refused, write
 from tests.simulated.receivers import Receivers, create
 from tests.simulated.stretched import NAT, form, new_host
 from tests.simulated.volumes import Data, compose, image
@@ -40,18 +41,69 @@ def world(make_world: Callable[..., World]) -> World:
     return make_world(prod=1)
 
 
+def spare(world: World, name: str = "drill", **settings: Any) -> Cluster:
+    """Adds a host that belongs to no cluster."""
+    original = world["prod"]
+    (folder := original.folder.with_name(name)).mkdir()
+    drill = world.clusters[name] = Cluster(world.simulation, folder, original.log, world.links, name)
+    drill.new_host(**settings)
+    drill.sleep(1)
+    return drill
+
+
 def rehearse(world: World, name: str = "drill", **settings: Any) -> Cluster:
     """Restores the present state of `prod` on a new host."""
     original = world["prod"]
     add_target(original, name)
     original.fairway("backup", "cluster", "--to", name)
-    (folder := original.folder.with_name(name)).mkdir()
-    drill = world.clusters[name] = Cluster(world.simulation, folder, original.log, world.links, name)
-    drill.new_host(**settings)
-    drill.sleep(1)
+    drill = spare(world, name, **settings)
     drill.fairway("restore", *access(drill, name), "--yes", "--rehearsal")
     drill.wait_steady()
     return drill
+
+
+@pytest.mark.parametrize("second", [["--rehearsal"], []], ids=["rehearsal", "recovery"])
+@pytest.mark.parametrize("volume", [{}, image("btrfs")], ids=["folder", "btrfs"])
+def test_the_data_of_a_rehearsal_count_in_no_later_cluster(world: World, second: list[str], volume: Any) -> None:
+    prod = world["prod"]
+    add_target(prod)
+    deployed(prod, volume=volume)
+    write(prod, rows="real")
+    prod.fairway("volume", "backup", "db/data")
+    drill = rehearse(world)
+    drill.fairway("volume", "restore", "--all")
+    drill.wait_serving("db/s", 1)
+    write(drill, rows="practice")
+    drill.fairway("leave", "--force")
+    if not second:
+        prod.hosts[0].cut_power()
+    drill.fairway("restore", *access(drill, "drill"), "--yes", *second)
+    drill.sleep(20)
+    if not second:
+        drill.fairway("node", "rm", "--force", prod.hosts[0].name)
+    assert "Restored db/data" in drill.fairway("volume", "restore", "--all").stdout
+    drill.wait_serving("db/s", 1)
+    assert read(drill, "rows") == "real"
+    assert "were set aside in" in drill.fairway("doctor", ok=False).stdout
+
+
+def test_a_restore_of_an_earlier_state_advises_the_data_of_that_time(world: World) -> None:
+    prod = world["prod"]
+    add_target(prod)
+    deployed(prod)
+    write(prod, rows="good")
+    prod.fairway("volume", "backup", "db/data")
+    prod.fairway("backup", "cluster", "--to", "offsite")
+    prod.sleep(600)
+    write(prod, rows="mishap")
+    prod.fairway("volume", "backup", "db/data")
+    drill = spare(world)
+    said = drill.fairway("restore", *access(drill, "offsite"), "--yes", "--rehearsal", "--at", "5m").stdout
+    drill.wait_steady()
+    drill.sleep(600)
+    drill.fairway(*re.search("`fairway (volume restore --all --at [^`]+)`", said)[1].split())
+    drill.wait_serving("db/s", 1)
+    assert read(drill, "rows") == "good"
 
 
 def test_a_rehearsal_says_so_restores_data_and_ends_on_request(world: World) -> None:

@@ -37,8 +37,10 @@ def restore_plan(
     replaced: Iterable[objects.Node],
     from_target: bool = False,
     rehearsal: bool = False,
+    at_unix_ms: int = 0,
 ) -> control.DisasterPlan:
-    """Describes a restore. `store` is the backup's, after `replaced` were removed and before `node` is added."""
+    """Describes a restore. `store` is the backup's, after `replaced` were removed and before `node` is added.
+    `at_unix_ms` is the time that the operator goes back to, if any."""
     replaced_names = sorted(other.meta.name for other in replaced)
     others = sorted(other.meta.name for other in store.table(objects.Node))
     plan = control.DisasterPlan(revision=header.revision, dropped_nodes=replaced_names, rehearsal=rehearsal)
@@ -57,7 +59,11 @@ def restore_plan(
     else:
         _add_other_hosts(plan, store, node, others)
     if any(map(is_guarded, store.table(objects.Volume))):
-        plan.next.append("When the hosts have joined, bring back the data of volumes: `fairway volume restore --all`.")
+        at = time.strftime(" --at %Y-%m-%dT%H:%M:%SZ", time.gmtime(at_unix_ms / 1000)) if at_unix_ms else ""
+        newest = " Without --at, they get their newest backups." if at else ""
+        plan.next.append(
+            f"When the hosts have joined, bring back the data of volumes: `fairway volume restore --all{at}`.{newest}"
+        )
     if from_target:
         plan.kept.append("Its loaded images.")
     else:

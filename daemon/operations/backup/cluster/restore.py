@@ -128,7 +128,9 @@ def restored(
         inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
         doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
         _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
-    plan = restore_plan(store, header, node, replaced, request.HasField("source"), request.rehearsal)
+    plan = restore_plan(
+        store, header, node, replaced, request.HasField("source"), request.rehearsal, request.at_unix_ms
+    )
     if request.rehearsal:  # they are the original's, and the leader would dial them
         _remove_nodes(store, list(store.table(objects.Node)), now_unix_ms)
     begin_history(draft := Draft(store, now_unix_ms, new_id), request.rehearsal)
