@@ -10,6 +10,7 @@ import pytest
 from cli.failure import EXIT_PAUSED, EXIT_ROLLED_BACK
 from daemon.state.services import gets_traffic
 from proto import objects_pb2 as objects
+from tests.simulated.health.apps import app, pinned_to, runs
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.kernel.traffic import Load
 
@@ -190,3 +191,23 @@ def test_canary_check_rolls_back_above_the_limit_and_continues_at_it(cluster: Cl
     assert len(before & serving_ids(cluster)) == REPLICAS - 1
     deploy(cluster, "3", with_errors(1), rollout=rollout)
     assert versions(cluster) == ["3"] * REPLICAS
+
+
+@pytest.mark.parametrize("mishap", ["crash", "partition", "power cut"])
+def test_the_old_version_starts_again_after_a_failed_deploy(cluster: Cluster, mishap: str) -> None:
+    host = cluster["host-2"]
+    cluster.deploy(app("site", web=runs("sleep infinity") | pinned_to(host.name)))
+    assert cluster.deploy(app("site", web=runs("exit 1") | pinned_to(host.name)), ok=False).returncode == 7
+    cluster.sleep(6)
+    (old,) = cluster.serving("site/web")
+    {
+        "crash": lambda: cluster.container(old).kill(1),
+        "partition": lambda: cluster.links.partition([host]),
+        "power cut": host.cut_power,
+    }[mishap]()
+    cluster.sleep(10)
+    cluster.make_whole()
+    cluster.sleep(60)
+    assert [task.generation for task in cluster.serving("site/web")] == [1]
+    cluster.deploy(app("site", web=runs("sleep 9000") | pinned_to(host.name)))
+    assert [task.generation for task in cluster.serving("site/web")] == [3]

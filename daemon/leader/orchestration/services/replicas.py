@@ -352,7 +352,9 @@ def _finish_surge(
         )
         holds = holds or _holds_devices(draft, task, newest, nodes)
         in_the_way = not assigned(newest) and (not serving(task) or holds)
-        if in_the_way or not assigned(task):
+        # While the new version does not work, the old one starts again after a crash or the loss of its host.
+        stands_in = not holds and task.generation < newest.generation and (slots.stalled or newest.attempt > 0)
+        if not stands_in and (in_the_way or not assigned(task)):
             stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
         else:
             stay.append(task)
