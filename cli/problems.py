@@ -96,7 +96,8 @@ def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
 
 
 def _summary(problem: CurrentProblem) -> str:
-    return f"{_subject(problem)} ({_state(problem.state)}): {problem.reason}"
+    state = max(each.state for each in (problem, *problem.causes) if each.subject_id == problem.subject_id)
+    return f"{_subject(problem)} ({_state(state)}): {problem.reason}"
 
 
 def _subject(problem: CurrentProblem) -> str:

@@ -79,6 +79,9 @@ HOST_SILENT = _declare_without_alert("host-silent", "its tasks keep running, and
 VOLUME_NOTICE = _declare_without_alert(
     "volume-notice", "it follows from the setup or from a past event; any harm raises an alert of its own"
 )
+RECEIVER_FAILING = _declare_without_alert(
+    "receiver-failing", "the alert might go to the receiver that fails; heartbeats stop while one takes no alerts"
+)
 
 IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 

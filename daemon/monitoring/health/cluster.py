@@ -15,6 +15,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.data_backups_pb2 import BackupTarget
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from proto.webhooks_pb2 import Webhook
 from spec import alerts as names
 from spec.words import names_text
 
@@ -39,6 +40,8 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
     of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
+    for finding in doctor.webhook_findings(context.store.table(Webhook), cluster.rehearsal):
+        yield from from_finding(names.RECEIVER_FAILING, cluster, finding)
     for target in context.store.table(BackupTarget):
         for problem in target_problems(target, context.now_unix_ms):
             yield Problem(problem.kind, cluster, problem.message, problem.advice)

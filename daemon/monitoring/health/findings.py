@@ -24,6 +24,7 @@ LISTED_CHECKS = (
     "cluster addresses",
     "encryption",
     "conditions",
+    "webhooks",
     "route certificates",
     "regions",
     "volumes",
@@ -34,7 +35,6 @@ LISTED_CHECKS = (
 )
 WHY_NOT_LISTED = {
     "quorum": "a cluster without a majority cannot store an alert; its heartbeats stop instead",
-    "webhooks": "the alert might go to the receiver that fails; heartbeats stop while a receiver takes no alerts",
     "clocks": "comparing them takes a call to every host; a clock that is far off raises host-unhealthy",
     "versions": "they differ during every upgrade; one that stops raises maintenance-stuck",
     "zones": "it is advice on where voters are placed",

@@ -28,6 +28,7 @@ from spec import alerts as names
 from spec.words import names_text
 
 START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
+_HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # the second: it was ready before
 DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
 
 
@@ -100,6 +101,11 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield Problem(names.RESTART_LOOP, service, excused=True)
     if short := health.shortfall():
         starting = _is_starting(health)
+        if stopped := next(
+            (each for each in _dependencies(service, context) if _is_scaled_to_zero(each.service)), None
+        ):
+            message = f"{short.message}; it depends on {stopped.name}, which is scaled to 0"
+            short = replace(short, message=message, advice=advice_on(service, f"run `fairway scale {stopped.name}=1`"))
         yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
     elif _has_clients(service) and (over := health.completion()):
         yield problem(names.BELOW_REPLICAS, over, critical=not health.ready)
@@ -121,6 +127,10 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
             if before
             else Problem(names.JOB_FAILED, service, excused=True)
         )
+
+
+def _is_scaled_to_zero(service: objects.Service) -> bool:
+    return service.spec.kind == objects.SERVICE_KIND_REPLICATED and not service.spec.replicas
 
 
 def _has_clients(service: objects.Service) -> bool:
@@ -259,7 +269,7 @@ def _is_starting(health: ServiceHealth) -> bool:
         return health.now_unix_ms - task.meta.created_unix_ms < limit_ms
 
     placed = [task for task in health.unready if assigned(task)]
-    if any(task.attempt or task.status.health == objects.HEALTH_UNHEALTHY for task in health.unready):
+    if any(task.attempt or task.status.health in _HAS_FAILED for task in health.unready):
         return False
     if placed:
         return all(alive(task) and is_new(task) for task in placed)

@@ -1,5 +1,6 @@
 """Every command and the page's calls show the same problems, whichever voter is asked."""
 
+from daemon.monitoring.webhooks.answer import DeliveryResult
 from proto.alerts_pb2 import HEALTH_STATE_DOWN, HEALTH_STATE_HEALTHY, HEALTH_STATE_STARTING, HEALTH_STATE_WARNING
 from proto.summaries_pb2 import GetOverviewRequest, Problem, SummaryQuery
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant
@@ -87,3 +88,25 @@ def test_why_takes_a_token(make, monkeypatch):
     assert cluster.fairway("why", "ci").stdout == "No problem of ci is known.\n"
     assert Watch(cluster).fires("token-expiring", "ci").reason in cluster.fairway("why", "ci").stdout
     assert [each.current.name for each in overview(cluster, cluster.control())] == ["token-expiring"]
+
+
+def test_a_task_that_has_served_is_not_starting_and_a_stopped_dependency_is_named(make):
+    cluster = make()
+    probe = {"x-fairway": {"probes": {"ready": {"exec": ["test", "!", "-e", "/data/bad"], "interval": "1s"}}}}
+    web = runs("sleep 20; touch /data/bad; sleep 9000", volumes=["data:/data"], depends_on=["db"]) | probe
+    cluster.deploy(app(volumes={"data": {}}, web=web, db={}))
+    cluster.fairway("scale", "shop/db=0")
+    cluster.sleep(40)
+    assert cluster.json("show", "shop/web")["state"] == "down"
+    said = cluster.fairway("why", "shop").stdout
+    assert "it depends on shop/db, which is scaled to 0" in said and "`fairway scale shop/db=1`" in said
+
+
+def test_a_receiver_that_takes_no_messages_is_shown(make, receivers):
+    cluster = make()
+    receivers.failure["chat"] = DeliveryResult(problem="status 503")
+    cluster.deploy(app(web={"deploy": NOWHERE}), "-d")
+    cluster.sleep(300)
+    assert all(
+        "could not be sent to webhook chat" in cluster.fairway(each, ok=False).stdout for each in ("status", "why")
+    )

@@ -124,14 +124,16 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         return
     if volume.full:
         overhead = ", which include snapshots and the file system's overhead" * (driver_of(volume.storage) == IMAGE)
-        message, surplus = f"no space left in its {bytes_text(volume.size_bytes)}{overhead}", "files or snapshots"
+        message = f"no space left in its {bytes_text(volume.size_bytes)}{overhead}"
+        remedy = "delete files or snapshots, or enlarge it"
         if volume.out_of_inodes:
-            message, surplus = "no inodes left: it has space, but cannot hold more files", "small files"
+            message = "no inodes left: it has space, but cannot hold more files"
+            remedy = "delete files, or enlarge it by 128 MiB or more"  # ext4 adds inodes with each group of blocks
         yield VolumeProblem(
             kind="full",
             level=ERROR,
             message=message,
-            advice=f"delete {surplus}, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
+            advice=f"{remedy}: `fairway volume grow {full_name(volume)} SIZE`",
         )
     elif driver_of(volume.storage) == LOCAL and not volume.driver_options:
         name = volume.pool or DEFAULT_POOL

@@ -128,7 +128,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *fault_findings(facts.faults),
         *_misplaced(facts),
         *_encryption(facts),
-        *_webhooks(facts),
+        *webhook_findings(facts.webhooks, facts.rehearsal),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
         *token_findings(facts.accounts, facts.now_unix_ms),
         *_volumes(facts),
@@ -185,7 +185,7 @@ def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
             yield finding
 
 
-def _webhooks(facts: ClusterFacts) -> list[Finding]:
+def webhook_findings(webhooks: Iterable[Webhook], rehearsal: bool) -> list[Finding]:
     return [
         warning(
             "webhooks",
@@ -193,8 +193,8 @@ def _webhooks(facts: ClusterFacts) -> list[Finding]:
             f"{webhook.problem}",
             f"check that the hosts can reach it, then run `fairway alert test {webhook.meta.name}`",
         )
-        for webhook in facts.webhooks
-        if webhook.problem and not facts.rehearsal
+        for webhook in webhooks
+        if webhook.problem and not rehearsal
     ]
 
 
