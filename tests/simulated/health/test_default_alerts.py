@@ -4,9 +4,11 @@ import pytest
 
 from daemon.monitoring.doctor.findings import cluster as of_cluster
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
+from daemon.monitoring.doctor.findings.jobs import LATE_MS_MIN, why_overdue
 from daemon.monitoring.health.findings import LISTED_CHECKS, WHY_NOT_LISTED
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
 from daemon.node.host.facts import Disk
+from proto import objects_pb2 as objects
 from tests.simulated.access.accounts import create_token, with_token
 from tests.simulated.alerts import Watch
 from tests.simulated.health.apps import NOWHERE, app, pinned_to, rules, runs
@@ -47,6 +49,14 @@ def test_jobs_that_hang_never_finish_or_cannot_start(make):
     assert all(f"job shop/{name}:" in doctor for name in broken)
     cluster.deploy(app(**sound, replaced=job("true", "replace")), "--detach")
     assert watch.all_resolve() < 150
+
+
+def test_a_job_whose_start_has_not_happened_is_overdue():
+    job = objects.Service(
+        spec=objects.ServiceSpec(schedule=objects.Schedule(cron="0 3 * * *")), next_run_unix_ms=10**12
+    )
+    assert not why_overdue(job, [], 10**12 + LATE_MS_MIN)
+    assert "has not happened" in why_overdue(job, [], 10**12 + LATE_MS_MIN + 1)
 
 
 def test_only_an_automatic_rollback_is_reported(make):
@@ -106,6 +116,7 @@ def test_the_majority_stays_at_risk_until_three_hosts_vote_again(make):
     cluster.sleep(60)
     (still,) = watch.open
     assert still.meta.id == alert.meta.id and advice in still.advice and not still.explained_by
+    assert "no longer survives the loss of a host" in " ".join(cluster.fairway("status").stdout.split())
     assert advice in " ".join(cluster.fairway("doctor", ok=False).stdout.split())
     assert cluster.fairway("node", "promote", "host-4").stdout == "host-4 votes now. The cluster has 3 voters.\n"
     watch.all_resolve()
@@ -152,6 +163,16 @@ def test_lines_that_a_rule_has_missed_are_reported(make):
     folder = cluster["host-1"].daemon.parts.runtime.logs.folder(cluster.serving("shop/web")[0].meta.id)
     (folder / "000005.log").write_bytes((folder / "000001.log").read_bytes())  # rotation has deleted those between
     assert "panic" in watch.fires("logs-lost", "shop/web").reason
+
+
+def test_a_memory_rule_leaves_out_file_cache(make):
+    cluster = make()
+    watch, limited = Watch(cluster), {"mem_limit": "64m"} | rules({"name": "high", "memory": "90%", "for": "30s"})
+    cluster.deploy(app(db=limited, hog=limited))
+    cluster.container(cluster.serving("shop/db")[0]).active_cache_bytes = 60 << 20
+    cluster.container(cluster.serving("shop/hog")[0]).memory_bytes = 61 << 20
+    cluster.sleep(90)
+    assert watch.news == [("high", "shop/hog")]
 
 
 def test_each_check_of_a_host_raises_an_alert_or_says_why_not():

@@ -53,13 +53,14 @@ def test_only_changes_of_state_are_written() -> None:
     assert leader.sees([], 5) == []
 
 
-def test_a_firing_alert_follows_its_reason_at_a_bounded_rate_and_keeps_its_severity() -> None:
+def test_a_firing_alert_follows_its_problem_at_a_bounded_rate_and_keeps_its_severity() -> None:
     leader = Leader()
     leader.sees([of_service(JOB_FAILED, critical=True)], 5)
     for number in range(1, 25):
-        leader.sees([of_service(JOB_FAILED, reason=str(number))], 5)
+        leader.sees([of_service(JOB_FAILED, reason=str(number), advice=f"step {number}")], 5)
     (alert,) = leader.model.store.table(Alert)
     assert (alert.reason, alert.severity, leader.writes) == ("24", ALERT_SEVERITY_CRITICAL, 5)
+    assert alert.advice == "step 24"
 
 
 @pytest.mark.parametrize(("name", "present_s", "absent_s"), [(HOST_DOWN, 60, 60), (OOM_KILL, 600, 120)])

@@ -42,6 +42,7 @@ class Container:
         self.loopback_only = False
         self.connections = 0
         self.memory_bytes = 1 << 20
+        self.active_cache_bytes = 0  # of files, in addition to `memory_bytes`
         self.oom_kills = 0  # of processes other than the first
         self.received_bytes = self.sent_bytes = self.read_bytes = self.written_bytes = 0
         self.files: dict[str, bytes] = {}  # outside its bind mounts

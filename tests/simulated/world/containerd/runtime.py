@@ -154,8 +154,8 @@ class SimulatedGroups(Groups):
             return lambda name: ""
         files = {
             "cpu.stat": f"usage_usec {round(container.cpu_s * 1e6)}\n",
-            "memory.current": f"{container.memory_bytes}\n",
-            "memory.stat": f"anon {container.memory_bytes}\n",
+            "memory.current": f"{container.memory_bytes + container.active_cache_bytes}\n",
+            "memory.stat": f"anon {container.memory_bytes}\nactive_file {container.active_cache_bytes}\n",
             "memory.max": f"{container.request.resources.memory_limit_bytes or 'max'}\n",
             "memory.events": f"oom 0\noom_kill {container.oom_kills + container.out_of_memory}\n",
             "pids.current": f"{len(container.programs)}\n",
