@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
@@ -49,6 +50,13 @@ services:
   api: {image: "static-web:1", init: true}
   db: {image: "static-web:1", init: true, volumes: ["data:/data"]}
 volumes: {data: {}}
+"""
+COPIED = """
+name: files
+services:
+  db: {image: "static-web:1", init: true, volumes: ["data:/data"]}
+volumes:
+  data: {driver: image, x-fairway: {size: 300m, filesystem: btrfs, copies: 1, interval: 2s}}
 """
 
 
@@ -124,6 +132,29 @@ def test_a_volume_is_backed_up_from_its_page(admin: User, cluster: Cluster) -> N
     expect(row(page, backup["id"][:8])).to_contain_text("by hand")
     admin.assert_accessible()
     expect(row(admin.go("/volumes"), "cafe/data")).to_contain_text(re.compile("just now|ago"))
+
+
+def test_a_volume_shows_its_copy_and_takes_a_snapshot(admin: User, cluster: Cluster) -> None:
+    def stored(field: str) -> Any:
+        return next(each[field] for each in cluster.json("volume", "ls") if each["app"] == "files")
+
+    try:
+        cluster.deploy(COPIED)
+        follow(page := admin.open("/volumes"), "files/data")
+        copy = page.get_by_role("region", name="Copies").get_by_role("row").filter(has_text="host-")
+        expect(copy).to_contain_text(re.compile("up to date|as of"))
+        expect(copy.get_by_role("link")).to_have_text(cluster.node_names()[stored("copies")[0]["node_id"]])
+        expect(page.get_by_role("main")).not_to_contain_text("fencing")
+
+        button(page, "Take snapshot").click()
+        page.get_by_role("dialog").get_by_label("Name").fill("before-upgrade")
+        confirm(page, "Take snapshot")
+        snapshot = row(page.get_by_role("region", name="Snapshots"), "before-upgrade")
+        expect(snapshot).to_contain_text(re.compile("just now|ago"))
+        assert [each["name"] for each in stored("snapshots")] == ["before-upgrade"]
+        admin.assert_accessible()
+    finally:
+        cluster.remove("files")
 
 
 def test_a_deploy_and_a_removal_are_one_line_each(viewer: User, cluster: Cluster) -> None:

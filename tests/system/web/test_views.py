@@ -135,6 +135,7 @@ def test_routes_and_volumes(user: User) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text("store/web")
     follow(page, "Volumes")
     expect(row(page, "store/data")).to_contain_text("host-")
+    expect(row(page, "store/data").get_by_title("fairway df -v")).to_have_text("not measured")
     follow(page, "store/data")
     expect(page.get_by_role("region", name="Backups")).to_contain_text("This volume is not backed up")
     expect(page.get_by_role("main")).to_contain_text("host-")

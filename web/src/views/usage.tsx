@@ -4,6 +4,9 @@ import { Nothing, Share, Time, UsedBytes } from "../components/values";
 import { bytes, count, percent } from "../format";
 import type { NodeSummary, ServiceSummary, VolumeSummary } from "../gen/api_pb";
 
+const PLAIN_FOLDER =
+  "Only volumes with a size are measured all the time. `fairway df -v` adds up the files of this one.";
+
 interface Props<Details> {
   its: Details;
   usage: Usage;
@@ -35,7 +38,7 @@ export function VolumeUse({ its, usage }: Props<VolumeSummary>) {
   if (its.full) return <Share share={1} text={usage.used ? `full at ${bytes(usage.used)}` : "full"} />;
   if (usage.used !== undefined) return <UsedBytes used={usage.used} limit={its.sizeBytes} />;
   return (
-    <span class="muted" title="Only volumes with a size are measured, while they are mounted.">
+    <span class="muted" title={its.sizeBytes ? "It is measured while it is mounted." : PLAIN_FOLDER}>
       {its.sizeBytes ? `– of ${bytes(its.sizeBytes)}` : "not measured"}
     </span>
   );
