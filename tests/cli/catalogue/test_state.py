@@ -193,11 +193,17 @@ def test_an_encrypted_backup_tells_nothing_without_its_passphrase(
     ("made_with", "given"), [("\ufeff{} \n", "{}\n"), ("{}\n", "\ufeff{} \r\n"), ("\ufeff{}", "\ufeff{}")]
 )
 def test_a_byte_order_mark_around_a_passphrase_locks_nobody_out(
-    fairway: Fairway, made: Path, secret: str, made_with: str, given: str
+    server: ControlServer, fairway: Fairway, made: Path, secret: str, made_with: str, given: str
 ) -> None:
+    def restore(requests: Iterator[control_pb2.RestoreRequest], context: grpc.ServicerContext) -> Any:
+        assert b"tenants" in b"".join(request.data for request in requests)
+        return control_pb2.RestoreReply(plan=plan())
+
+    server.on("Restore", restore)
     path, phrase = str(made.with_name("other")), "a phrase of some length"
     Path(secret).write_text(made_with.format(phrase))
     created = fairway("backup", "create", path, "--passphrase-file", secret, "--encrypt")
     assert ("byte order mark" in created.err) == made_with.startswith("\ufeff")
     Path(secret).write_text(given.format(phrase))
     assert fairway("backup", "verify", path, "--passphrase-file", secret).code == 0
+    assert fairway("restore", path, "--passphrase-file", secret, "--plan").code == 0

@@ -228,10 +228,12 @@ class History:
         copy.fairway("volume", "backup", "db/data")
         copy.fairway("backup", "cluster", "--to", "offsite")
         copy.wait_stored(lambda: not running(copy.store), "no backup is under way")
-        made = status(Data(copy, "db/data")).good.snapshot.id
+        made, history = status(Data(copy, "db/data")).good.snapshot.id, cluster_of(copy.store).histories[-1]
         copy.hosts[0].cut_power()
         listed = self._cluster.json("volume", "backups", "db/data")
         assert [each["foreign"] for each in listed if each["id"].startswith(made)] == [True]
+        for command in (("volume", "backups", "db/data"), ("backup", "ls", "offsite")):
+            assert f"/{history} (another history)" in self._cluster.fairway(*command).stdout, command
 
     def lose_all_hosts(self) -> None:
         self._settle()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from cli.printing import words
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import add_target
@@ -44,6 +45,7 @@ def test_a_backup_that_has_shrunk_displaces_nothing_until_it_is_accepted(one: Cl
     listed = one.json("volume", "backups", "db/data")
     assert [(each["shrunk"], each["manual"]) for each in listed] == [(False, False), (True, True), (True, False)]
     assert int(listed[0]["bytes"]) >= 3 << 20
+    assert words.size(int(listed[0]["bytes"])) in one.fairway("volume", "backups", "db/data").stdout
     assert "has only" in one.fairway("backup", "verify", "--from", "offsite", ok=False).stdout
     assert "has shrunk" in one.fairway("volume", "restore", "db/data", "--as", "copy").stderr
     assert "last good one" in refused(one, "backup", "rm", "--volume", "db/data", full)
@@ -66,7 +68,11 @@ def test_a_shorter_keep_needs_manage_and_frees_a_full_target(one: Cluster, nothi
     one.fairway("backup", "rm", "--volume", "db/data")  # the next prune would be due in a day
     stored.failure = "restic: no space left on device"
     assert refused(one, "volume", "backup", "db/data") and status(data).failure
+    one.wait_stored(lambda: data.volume.problems, "the failure is reported")
+    assert "`fairway backup rm` makes room" in data.volume.problems[0].advice
     stored.failure = ""
+    (path := one.folder / "shorter.yaml").write_text(keeping(1))
+    assert f"(last=6 -> last=1): this removes backup {oldest[:8]}" in one.fairway("plan", str(path), ok=False).stderr
     said = one.deploy(keeping(1), "--settle", "0s").stderr
     assert f"(last=6 -> last=1): this removes backup {oldest[:8]}" in said
     one.poll(lambda: len(stored.snapshots) == 1 and stored.prunes == 2, "the space is freed")
