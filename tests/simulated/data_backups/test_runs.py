@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from daemon.operations.backup.data import plan as runs_plan
+from storage.errors import NoSpace
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import PASSWORD, access, add_target
@@ -17,6 +18,7 @@ from tests.simulated.data_backups.app import EACH_MINUTE, database, deployed, re
 from tests.simulated.volumes import Data, compose, image, stored_volumes
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.containerd.images import IMAGE, write_archive
+from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.restic import FakeRepository
 
 
@@ -324,3 +326,66 @@ def test_a_load_may_end_before_restic_does(one: Cluster, monkeypatch: pytest.Mon
     one.deploy(compose("db", {"data": {}}, **{"x-fairway": {"backup": hooks}}), "--settle", "0s")
     one.fairway("volume", "backup", "db/data", "--to", "offsite")
     one.fairway("volume", "restore", "db/data", "--replace", "--in-place")
+
+
+def test_a_target_is_tried_before_any_command_runs(one: Cluster) -> None:
+    one.fairway("backup", "target", "create", "offsite", "--repository=s3:s3.example.test/backups", access(one)[1])
+    deployed(one)
+    keys = {"x-fairway": {"backup": {"before": "touch /tmp/frozen"}}}
+    one.deploy(compose("db", {"data": {"x-fairway": {"backup": {"to": "offsite"}}}}, **keys), "--settle", "0s")
+    watch = Watch(one)
+    one.links.repositories["s3:s3.example.test/backups"].failure = "the repository has not answered for 60 s"
+    assert "has not answered" in refused(one, "volume", "backup", "db/data")
+    assert one.container(one.serving("db/s")[0]).read("/tmp/frozen") is None
+    watch.fires("backup-failed", "db/data")
+
+
+def test_a_restore_without_room_names_the_way_on(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def restore(*_: Any) -> None:
+        raise NoSpace("no space is left for the backup")
+
+    add_target(one), deployed(one, volume=image("btrfs"))
+    one.fairway("volume", "backup", "db/data")
+    stop(one)
+    monkeypatch.setattr(FakeRepository, "restore", restore)
+    said = refused(one, "volume", "restore", "db/data", "--replace")
+    assert "`fairway volume grow db/data SIZE`" in said and "room for both" in said
+    assert "may not fit" not in said
+
+
+def test_a_restore_warns_of_a_small_volume_before_the_download(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def store(*arguments: Any) -> Any:
+        result = await real_store(*arguments)
+        result.bytes = data.volume.storage.size_bytes * 2 // 3
+        arguments[0]._stored.snapshots[result.snapshot.id][0].bytes = result.bytes
+        return result
+
+    real_store = FakeRepository._store
+    monkeypatch.setattr(FakeRepository, "_store", store)
+    add_target(one)
+    data = deployed(one, volume=image("btrfs"))
+    one.fairway("volume", "backup", "db/data")
+    stop(one)
+    said = one.fairway("volume", "restore", "db/data", "--replace", "--detach").stderr
+    assert "may not fit" in said and "beside the old data" in said and "`fairway volume grow db/data SIZE`" in said
+
+
+def test_a_host_gets_only_the_keys_of_the_target_that_it_writes_to(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, given = make_cluster(hosts=1, workers=1), []
+    worker, opened = cluster.hosts[1], SimulatedMachine.repository
+
+    def repository(machine: SimulatedMachine, access: Any) -> FakeRepository:
+        if machine._host is worker and access.password:
+            given.append((access.repository, access.password))
+        return opened(machine, access)
+
+    monkeypatch.setattr(SimulatedMachine, "repository", repository)
+    worker.kill_daemon(), worker.start_daemon()
+    cluster.wait_steady()
+    own, _ = add_target(cluster), add_target(cluster, "other")
+    deployed(cluster, on=worker)
+    cluster.fairway("volume", "backup", "db/data")
+    ((location, password),) = {*given}
+    assert location == "/offsite" and password in own.passwords and password != PASSWORD
