@@ -82,6 +82,7 @@ class Quota(_message.Message):
     STREAMS_FIELD_NUMBER: _builtins.int
     STORE_BYTES_FIELD_NUMBER: _builtins.int
     WRITTEN_BYTES_FIELD_NUMBER: _builtins.int
+    BACKUP_BYTES_FIELD_NUMBER: _builtins.int
     tasks: _builtins.int
     cpu_reserved_millis: _builtins.int
     memory_reserved_bytes: _builtins.int
@@ -109,6 +110,8 @@ class Quota(_message.Message):
     """its objects in the cluster's state; needs feature level 9"""
     written_bytes: _builtins.int
     """what its tasks keep outside sized volumes; needs feature level 9"""
+    backup_bytes: _builtins.int
+    """its backups at each target; needs BUILD_FEATURE_BACKUP_QUOTA on all hosts"""
     def __init__(
         self,
         *,
@@ -130,11 +133,14 @@ class Quota(_message.Message):
         streams: _builtins.int | None = ...,
         store_bytes: _builtins.int | None = ...,
         written_bytes: _builtins.int | None = ...,
+        backup_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_store_bytes", b"_store_bytes", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "_written_bytes", b"_written_bytes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "store_bytes", b"store_bytes", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes", "written_bytes", b"written_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_bytes", b"_backup_bytes", "_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_store_bytes", b"_store_bytes", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "_written_bytes", b"_written_bytes", "backup_bytes", b"backup_bytes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "store_bytes", b"store_bytes", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes", "written_bytes", b"written_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_store_bytes", b"_store_bytes", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "_written_bytes", b"_written_bytes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "store_bytes", b"store_bytes", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes", "written_bytes", b"written_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_bytes", b"_backup_bytes", "_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_store_bytes", b"_store_bytes", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "_written_bytes", b"_written_bytes", "backup_bytes", b"backup_bytes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "store_bytes", b"store_bytes", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes", "written_bytes", b"written_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__backup_bytes: _TypeAlias = _typing.Literal["backup_bytes"]  # noqa: Y015
+    _WhichOneofArgType__backup_bytes: _TypeAlias = _typing.Literal["_backup_bytes", b"_backup_bytes"]  # noqa: Y015
     _WhichOneofReturnType__calls_per_second: _TypeAlias = _typing.Literal["calls_per_second"]  # noqa: Y015
     _WhichOneofArgType__calls_per_second: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second"]  # noqa: Y015
     _WhichOneofReturnType__cpu_limit_millis: _TypeAlias = _typing.Literal["cpu_limit_millis"]  # noqa: Y015
@@ -171,6 +177,8 @@ class Quota(_message.Message):
     _WhichOneofArgType__volumes: _TypeAlias = _typing.Literal["_volumes", b"_volumes"]  # noqa: Y015
     _WhichOneofReturnType__written_bytes: _TypeAlias = _typing.Literal["written_bytes"]  # noqa: Y015
     _WhichOneofArgType__written_bytes: _TypeAlias = _typing.Literal["_written_bytes", b"_written_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_bytes) -> _WhichOneofReturnType__backup_bytes | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__calls_per_second) -> _WhichOneofReturnType__calls_per_second | None: ...
     @_typing.overload

@@ -27,6 +27,26 @@ class BackupTarget(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class AbandonedBytesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     META_FIELD_NUMBER: _builtins.int
     LOCATION_FIELD_NUMBER: _builtins.int
     SEALED_ACCESS_FIELD_NUMBER: _builtins.int
@@ -42,6 +62,7 @@ class BackupTarget(_message.Message):
     VERIFICATION_FIELD_NUMBER: _builtins.int
     OLD_KEY_IDS_FIELD_NUMBER: _builtins.int
     REKEYED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    ABANDONED_BYTES_FIELD_NUMBER: _builtins.int
     location: _builtins.str
     """the repository without credentials"""
     sealed_access: _builtins.bytes
@@ -78,6 +99,10 @@ class BackupTarget(_message.Message):
     def old_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """removed once the state has been backed up since the password changed"""
 
+    @_builtins.property
+    def abandoned_bytes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """by tenant with a quota: the most that failed backups have left since the prune"""
+
     def __init__(
         self,
         *,
@@ -96,10 +121,11 @@ class BackupTarget(_message.Message):
         verification: Global___BackupVerification | None = ...,
         old_key_ids: _abc.Iterable[_builtins.str] | None = ...,
         rekeyed_unix_ms: _builtins.int = ...,
+        abandoned_bytes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "policy", b"policy", "status", b"status", "verification", b"verification"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_bytes", b"abandoned_bytes", "host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -700,6 +726,7 @@ class BackupJob(_message.Message):
     READ_BACK_FIELD_NUMBER: _builtins.int
     SUBPATHS_FIELD_NUMBER: _builtins.int
     ENDED_TASK_ID_FIELD_NUMBER: _builtins.int
+    BYTES_MAX_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     time_zone: _builtins.str
     refuse_empty: _builtins.bool
@@ -709,6 +736,8 @@ class BackupJob(_message.Message):
     """the backup counts only if all of it can be read"""
     ended_task_id: _builtins.str
     """that has ended on the data of a drill; its log is removed with the drill"""
+    bytes_max: _builtins.int
+    """of the backup before compression, from its tenant's quota"""
     @_builtins.property
     def run(self) -> Global___BackupRun: ...
     @_builtins.property
@@ -741,12 +770,15 @@ class BackupJob(_message.Message):
         read_back: _builtins.bool = ...,
         subpaths: _abc.Iterable[_builtins.str] | None = ...,
         ended_task_id: _builtins.str = ...,
+        bytes_max: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "labels", b"labels", "run", b"run"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "labels", b"labels", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__bytes_max: _TypeAlias = _typing.Literal["bytes_max"]  # noqa: Y015
+    _WhichOneofArgType__bytes_max: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes_max) -> _WhichOneofReturnType__bytes_max | None: ...
 
 Global___BackupJob: _TypeAlias = BackupJob  # noqa: Y015
 

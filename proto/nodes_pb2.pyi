@@ -148,6 +148,8 @@ class _BuildFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BuildFea
     """as a worker it can become a voter, and as the leader it sends the cluster key"""
     BUILD_FEATURE_TOKEN_OVERLAP: _BuildFeature.ValueType  # 2
     """it applies a change of a token to its old secrets too"""
+    BUILD_FEATURE_BACKUP_QUOTA: _BuildFeature.ValueType  # 3
+    """it enforces `Quota.backup_bytes`"""
 
 class BuildFeature(_BuildFeature, metaclass=_BuildFeatureEnumTypeWrapper):
     """what only some hosts must know, so that it needs no feature level"""
@@ -157,6 +159,8 @@ BUILD_FEATURE_PROMOTION: BuildFeature.ValueType  # 1
 """as a worker it can become a voter, and as the leader it sends the cluster key"""
 BUILD_FEATURE_TOKEN_OVERLAP: BuildFeature.ValueType  # 2
 """it applies a change of a token to its old secrets too"""
+BUILD_FEATURE_BACKUP_QUOTA: BuildFeature.ValueType  # 3
+"""it enforces `Quota.backup_bytes`"""
 Global___BuildFeature: _TypeAlias = BuildFeature  # noqa: Y015
 
 @_typing.final

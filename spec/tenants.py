@@ -185,6 +185,7 @@ QUOTA = Table(
     Field("secrets", "files", _COUNT, "maximum secrets and configs", "N"),
     Field("images", "image_bytes", Size(), "maximum size of images and project files", "SIZE"),
     Field("store", "store_bytes", Size(), "maximum size of its objects in the cluster's state", "SIZE"),
+    Field("backups", "backup_bytes", Size(), "maximum size of its backups at each backup target", "SIZE"),
     Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 50)", "N"),
     Field("streams", "streams", Integer(1, 1_000_000), "open streams per identity (default 128)", "N"),
 )

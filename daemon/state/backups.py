@@ -7,10 +7,11 @@ from typing import Any
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.backup_retention import format_size, keeps_less
+from daemon.state.level import require_build_feature
 from daemon.state.tenants import advice_on, grant_hint
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
-from proto.objects_pb2 import Tenant, Volume
+from proto.objects_pb2 import BUILD_FEATURE_BACKUP_QUOTA, Node, Quota, Tenant, Volume
 from proto.storage_pb2 import VolumeProblem
 from raft.store import Store
 from raft.view import unfiltered
@@ -60,6 +61,18 @@ def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
             words += f". If it exists, {grant_hint(tenant, 'backup-target', name)}"
         raise Refused(words, Kind.NOT_FOUND)
     return target
+
+
+def backup_quota_bytes(store: Store, tenant: str) -> int | None:
+    """Returns how much the tenant may store at each target; None if there is no limit."""
+    quota = (unfiltered(store).table(Tenant).unique("name", tenant) or Tenant()).quota
+    return quota.backup_bytes if quota.HasField("backup_bytes") else None
+
+
+def check_backup_quota(store: Store, quota: Quota) -> None:
+    """Raises Refused if the quota limits backups, and a host would ignore that."""
+    if quota.HasField("backup_bytes"):
+        require_build_feature(unfiltered(store).table(Node), BUILD_FEATURE_BACKUP_QUOTA, "a quota of backups")
 
 
 def loses_backups(before: Volume, after: Volume) -> bool:

@@ -107,6 +107,13 @@ class Repository:
         listed = await self._json("snapshots", f"--tag={tags.OURS}")
         return tags.joined(map(tags.snapshot_of, listed or ()))
 
+    async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
+        """The space that a tenant's snapshots take after compression. Data that several of them have count once."""
+        await self.identify()
+        chosen = ",".join(tags.tags_of(BackupSnapshot(cluster_id=cluster_id, tenant=tenant)))
+        found = await self._json("stats", "--mode=raw-data", f"--tag={chosen}", seconds_max=STALL_S_MAX)
+        return int(found["total_size"])
+
     async def unreadable_snapshots(self) -> list[str]:
         """The ids of those whose own file is damaged. restic leaves them out of its lists, or has them in its cache."""
         before = await self._list("snapshots")

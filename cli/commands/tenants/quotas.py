@@ -13,6 +13,7 @@ from proto import control_pb2, objects_pb2
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
+from spec.words import names_text
 
 _SHOWN: dict[str, Callable[[int], str]] = {"millis": words.cores, "bytes": words.size}  # by unit; others are counts
 _OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")
@@ -43,6 +44,13 @@ def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Qu
     """Raises CommandFailed where hosts of an older build would ignore one of them."""
     if needs_isolation_level(quota):
         require_level(cluster, operation, ISOLATION_LEVEL, "limits on stored or written bytes")
+    if quota.HasField("backup_bytes"):  # an older leader would not refuse it
+        nodes = cluster.read(operation).ListNodes(control_pb2.ListNodesRequest()).nodes
+        known = objects_pb2.BUILD_FEATURE_BACKUP_QUOTA
+        if old := sorted(each.node.meta.name for each in nodes if known not in each.node.description.build_features):
+            raise CommandFailed(
+                operation, f"fairway on {names_text(old, 'hosts')} is too old for --backups; upgrade it first"
+            )
 
 
 def ls(options: argparse.Namespace) -> int:

@@ -17,7 +17,7 @@ from daemon.access.tenants.target_grants import (
     usable_targets,
 )
 from daemon.node.errors import Kind, Refused
-from daemon.state.backups import find_target
+from daemon.state.backups import check_backup_quota, find_target
 from daemon.state.disk_use import check_written_quota
 from daemon.state.domains import check_app_domains
 from daemon.state.draft import Draft
@@ -133,6 +133,7 @@ def _move_grants(draft: Draft, tenant: objects.Tenant) -> None:
 
 def _require_level(draft: Draft, request: SetTenantRequest) -> None:
     draft.needs(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
+    check_backup_quota(draft.store, request.set.quota)
 
 
 def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:

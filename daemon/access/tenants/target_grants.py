@@ -67,11 +67,13 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
 
 
 def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterator[str]:
-    """Warns about isolated tenants that share the target: restic has no keys or quotas for part of a repository."""
+    """Warns about isolated tenants that share the target: restic has no keys for part of a repository."""
     users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
-    for name in sorted(each.meta.name for each in tenants if each.isolated and users - {each.meta.name}):
+    sharing = {each.meta.name: each.quota for each in tenants if each.isolated and users - {each.meta.name}}
+    for name, quota in sorted(sharing.items()):
+        fills = "without a quota of --backups it can fill it, and " * (not quota.HasField("backup_bytes"))
         yield (
-            f"tenant {name} shares the target {target.meta.name}: it can fill it, and root on its hosts can "
+            f"tenant {name} shares the target {target.meta.name}: {fills}root on its hosts can "
             f"read or delete others' backups. `fairway backup target create NAME --for-tenant {name}` gives it its own"
         )
 

@@ -18,7 +18,11 @@ from runtime.containerd.runtimes import installed
 
 MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd
 MEMORY_RESERVE_FRACTION = 1 / 20
-BUILD_FEATURES = (objects.BUILD_FEATURE_PROMOTION, objects.BUILD_FEATURE_TOKEN_OVERLAP)
+BUILD_FEATURES = (
+    objects.BUILD_FEATURE_PROMOTION,
+    objects.BUILD_FEATURE_TOKEN_OVERLAP,
+    objects.BUILD_FEATURE_BACKUP_QUOTA,
+)
 
 _ROOT = Path("/")
 _OS_RELEASE_FILES = ("etc/os-release", "usr/lib/os-release")  # os-release(5): in this order

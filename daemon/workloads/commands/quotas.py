@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.backups import check_backup_quota
 from daemon.state.disk_use import check_written_quota
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
@@ -39,6 +40,7 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
     draft.needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
     if needs_isolation_level(request.quota):
         draft.needs(ISOLATION_LEVEL)
+    check_backup_quota(draft.store, request.quota)
     before = draft.store.table(objects.Tenant).unique("name", request.tenant)
     after = objects.Tenant()
     if before is not None:

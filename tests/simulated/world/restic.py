@@ -92,6 +92,11 @@ class FakeRepository:
     async def snapshots(self) -> list[BackupSnapshot]:
         return tags.joined(deepcopy(each) for each, _ in (await self._open()).snapshots.values())
 
+    async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
+        snapshots = (await self._open()).snapshots.values()
+        own = (files for each, files in snapshots if (each.cluster_id, each.tenant) == (cluster_id, tenant))
+        return sum(map(len, {content for files in own for content in files.values()}))
+
     async def unreadable_snapshots(self) -> list[str]:
         return sorted((await self._open()).unreadable)
 
@@ -107,7 +112,9 @@ class FakeRepository:
         await self._open(locks=True)
         files = (each for each in sorted(folder.rglob("*")) if each.is_file())
         kept = (each for each in files if not _matches(str(each.relative_to(folder)), exclude))
-        return await self._store(labels, {f"/{each.relative_to(folder.parent)}": each.read_bytes() for each in kept})
+        contents = {f"/{each.relative_to(folder.parent)}": each.read_bytes() for each in kept}
+        tell(0, sum(map(len, contents.values())))
+        return await self._store(labels, contents)
 
     async def back_up_stream(
         self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, tell: Progress

@@ -231,6 +231,25 @@ def test_a_dump_is_whole_only_with_its_files(repository: Repository, data: Path)
     assert dump.files_id.startswith(files.id)
 
 
+def test_the_space_of_one_tenant_is_measured(repository: Repository, data: Path) -> None:
+    assert trio.run(repository.stored_bytes, "c", "t") == 0
+    (data / "large").write_bytes(os.urandom(1 << 20))
+    back_up(repository, data), back_up(repository, data)
+    assert 1 << 20 <= trio.run(repository.stored_bytes, "c", "t") < 1.1 * (1 << 20)
+    assert trio.run(repository.stored_bytes, "c", "other") == trio.run(repository.stored_bytes, "other", "t") == 0
+
+
+def test_a_backup_ends_when_its_progress_is_refused(real: Repository, data: Path) -> None:
+    def refuse(*_: int) -> None:
+        raise NoSpace("too large")
+
+    with (data / "large").open("wb") as file:
+        file.truncate(100 << 30)
+    with pytest.raises(NoSpace):
+        trio.run(real.back_up_folder, data, LABELS, "", refuse)
+    assert not trio.run(real.snapshots)
+
+
 def test_a_key_is_removed(repository: Repository) -> None:
     trio.run(repository.add_key, "another password")
     own = trio.run(repository.key_id)

@@ -16,7 +16,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.node.errors import Refused
 from daemon.operations.backup.cluster.target_access import host_access, operator_access
-from daemon.operations.backup.data import drills, verification_plan
+from daemon.operations.backup.data import drills, tenant_limits, verification_plan
 from daemon.operations.backup.data import plan as runs_plan
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.operations.backup.data.plan import find_subject, plan_end, running
@@ -28,6 +28,7 @@ from daemon.operations.backup.data.targets import OpenRepository
 from daemon.state.backups import Subject, find_target, status_of
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
+from daemon.state.tenants import tenant_of
 from daemon.state.volume_release import is_being_released
 from proto.data_backups_pb2 import BackupJob, BackupJobState, BackupProgress, BackupResult, BackupTarget
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Task, Volume
@@ -36,6 +37,7 @@ from proto.process.fault_boundary import RoundFaultBoundary
 from proto.process.signals import Signal
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
+from storage.restic.process import ResticFailure
 
 POLL_S = 30.0
 CALL_S_MAX = 10.0
@@ -103,9 +105,14 @@ class BackupController:
     async def _follow(self, subject_id: str, run_id: str) -> None:
         try:
             result = await result_of(partial(self._execute, subject_id, run_id, self._progress[run_id]))
+
+            def plan(draft: Draft) -> None:
+                tenant_limits.plan_abandoned(draft, subject_id, run_id, result, self._progress[run_id].bytes)
+                plan_end(draft, subject_id, run_id, result)
+
             while True:
                 with contextlib.suppress(Refused):
-                    await self._commit(partial(plan_end, subject_id=subject_id, run_id=run_id, result=result))
+                    await self._commit(plan)
                     return
                 await trio.sleep(RETRY_S)
         finally:
@@ -113,20 +120,46 @@ class BackupController:
             self._wake.set()
 
     async def _execute(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
-        while self._locks.holds_back(run := status_of(subject := self._subject(subject_id, run_id)).run):
-            if run.cancelled:
+        while why := self._why_waiting(subject := self._subject(subject_id, run_id)):
+            if status_of(subject).run.cancelled:
                 return BackupResult(error=CANCELLED, postponed=True)
-            progress.phase = "waits while the repository is cleaned up or repaired"
+            progress.phase = why
             await trio.sleep(RETRY_S / 4)
-        with self._locks.admitted(run):
+        with self._locks.admitted(run := status_of(subject).run):
             if isinstance(subject, BackupTarget):
                 result = await self._write_state(subject, progress)
             else:
+                await self._check_quota(subject, progress)
                 result = await self._ask_host(subject_id, run_id, progress)
             if not (result.error or run.HasField("restore")) and level_of(self._voter.store) >= RECOVERY_LEVEL:
                 progress.phase = "checking the repository"
                 await self.target_maintenance.check_backup(run.target, result)
         return result
+
+    def _why_waiting(self, subject: Subject) -> str:
+        if self._locks.holds_back(status_of(subject).run):
+            return "waits while the repository is cleaned up or repaired"
+        return "waits for another backup of its tenant" * tenant_limits.waits_for_turn(self._voter.store, subject)
+
+    async def _check_quota(self, volume: Volume, progress: BackupProgress) -> None:
+        """Raises Refused if the tenant has no room. A damaged repository cannot be measured, and needs new backups."""
+        store, run, tenant = self._voter.store, volume.backup_status.run, tenant_of(volume)
+        if run.node_id or not tenant_limits.is_counted(store, volume):
+            return
+        if (target := find_target(store, run.target, tenant)).verification.damaged:
+            return
+        progress.phase = "measuring the backups of its tenant"
+        repository = self._open(host_access(self._voter.identity, target))
+        try:
+            stored_bytes = await repository.stored_bytes(self._voter.identity.cluster_id, tenant)
+        except ResticFailure as error:
+            advice = f"see `fairway backup verify --from {run.target}`"
+            raise Refused(f"the backups of its tenant cannot be measured ({error}); {advice}") from error
+        try:
+            tenant_limits.check_room(store, volume, target, stored_bytes)
+        except Refused:
+            await self._commit(lambda draft: tenant_limits.plan_freeing(draft, target.meta.id, tenant))
+            raise
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
         """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
@@ -140,6 +173,7 @@ class BackupController:
         while True:
             volume = self._subject(volume_id, run_id)
             assert isinstance(volume, Volume)
+            tenant_limits.check_duration(voter.store, volume, clock.unix_ms())
             run = volume.backup_status.run
             node = voter.store.get(Node, run.node_id or volume.node_id)
             if run.cancelled and not run.node_id and node is None:

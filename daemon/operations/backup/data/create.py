@@ -21,6 +21,7 @@ from proto.process import clock
 from proto.storage_pb2 import VolumeSnapshot
 from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
 from spec.volumes.storage import IMAGE, Can, capabilities, full_name
+from spec.words import bytes_text
 from storage import population, volume_import
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
@@ -66,7 +67,9 @@ class BackupMaker:
             async def counting(data: bytes) -> None:
                 nonlocal count_bytes
                 count_bytes += len(data)
+                _check_size(work, count_bytes)
                 await write(data)
+                tell(count_bytes, 0)
 
             await self.hooks.dump(*dumping, counting)
             if not count_bytes:
@@ -75,7 +78,7 @@ class BackupMaker:
         job.labels.kind = DUMP
         async with self.hooks.around(hooked, problems):
             tell = enter_phase(work.progress, "dumping")
-            result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, tell)
+            result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None)
             if job.labels.link:
                 await self._add_files(work, result, dumping[1].recipe)
         return result
@@ -86,7 +89,8 @@ class BackupMaker:
         async with self._files(work.volume) as path, contextlib.AsyncExitStack() as stack:
             if _has_snapshots(work.volume):
                 path = await stack.enter_async_context(self._snapshot(work.volume))
-            files = await _store(work, path, labels, await trio.to_thread.run_sync(server_patterns, path, recipe))
+            dumped = await trio.to_thread.run_sync(server_patterns, path, recipe)
+            files = await _store(work, path, labels, dumped, result.bytes)
         tags.join(result.snapshot, files.snapshot)
         result.error, result.added_bytes = files.error, result.added_bytes + files.added_bytes
         result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
@@ -137,11 +141,27 @@ def _has_snapshots(volume: Volume) -> bool:
     return volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
 
 
-async def _store(work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str]) -> BackupResult:
+async def _store(
+    work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str], dump_bytes: int = 0
+) -> BackupResult:
     """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
-    job, tell = work.job, enter_phase(work.progress, "copying")
+    job, show = work.job, enter_phase(work.progress, "copying")
+
+    def tell(done_bytes: int, total_bytes: int) -> None:
+        show(done_bytes, total_bytes)
+        _check_size(work, dump_bytes + max(done_bytes, total_bytes))
+
     exclude = [*work.excluded(), *dumped]
     return await work.repository.back_up_folder(path, labels, job.time_zone, tell, exclude, job.reread)
+
+
+def _check_size(work: BackupContext, size_bytes: int) -> None:
+    if work.job.HasField("bytes_max") and size_bytes > work.job.bytes_max:
+        tenant = work.job.labels.tenant
+        raise StorageFailure(
+            f"the backup is larger than the {bytes_text(work.job.bytes_max)} that the quota of tenant {tenant} allows; "
+            f"an admin raises it with `fairway quota set {tenant} --backups SIZE`"
+        )
 
 
 async def _read_back(work: BackupContext, result: BackupResult) -> None:

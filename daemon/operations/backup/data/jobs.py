@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 
 from daemon.state.backup_histories import history_of, own_cluster
-from daemon.state.backups import Subject, find_target, policy_of, series_of, status_of
+from daemon.state.backups import Subject, backup_quota_bytes, find_target, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, volume_of
 from daemon.state.task_spec import named_mounts, spec_of
@@ -84,6 +84,8 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
     job.reread, job.read_back = verification.damaged, verification.unrepaired
+    if (allowed := backup_quota_bytes(store, tenant_of(volume))) is not None:
+        job.bytes_max = allowed
     for service, hooks in hooks_of(store, volume):
         if hooks.HasField("dump") and _copies_at_rest(store, service, volume):
             continue

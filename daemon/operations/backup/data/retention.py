@@ -151,6 +151,7 @@ def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> No
     target = draft.edit(stored)
     if pruned:
         target.unpruned, target.pruned_unix_ms = False, draft.now_unix_ms
+        target.abandoned_bytes.clear()
     target.retention_failing_since_unix_ms = (target.retention_failing_since_unix_ms or draft.now_unix_ms) * bool(
         problem
     )
