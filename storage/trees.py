@@ -57,9 +57,11 @@ def _unprotect(folder: int, names: Iterable[str]) -> None:
                     os.close(file)
 
 
-def unpack_folder(incoming: Incoming, into: Path, name: str, needs_attributes: bool = True) -> Unpacking:
-    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. Raises
-    OSError, CopyRefused."""
+def unpack_folder(
+    incoming: Incoming, into: Path, name: str, needs_attributes: bool = True, first: str | None = "."
+) -> Unpacking:
+    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. `first` is
+    as for `Unpacking.unpack`. Raises OSError, CopyRefused."""
     with opened_top(into) as root:
         unpacking = Unpacking(
             lambda parts: open_folder(root, [*map(os.fsencode, parts)]),
@@ -68,7 +70,7 @@ def unpack_folder(incoming: Incoming, into: Path, name: str, needs_attributes: b
             exact=True,
             needs_attributes=needs_attributes,
         )
-        unpacking.unpack(incoming, ".", name)
+        unpacking.unpack(incoming, first, name)
     return unpacking
 
 

@@ -16,6 +16,8 @@ from proto.containers_pb2 import Hook
 from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
+SUBPATH = "FAIRWAY_SUBPATH"  # in the environment of a recipe's `load`: the folder of the volume that the task mounts
+
 _COMMON = r"""
 fail() { echo "error: $*" >&2; exit 1; }
 secret() { if [ -n "$1" ]; then printf %s "$1"; elif [ -n "$2" ]; then cat "$2"; fi; }
@@ -36,7 +38,9 @@ loaded_whole() { [ "$(tail -n 1)" = "end of dump" ] || fail "the dump was not lo
 @dataclass(frozen=True)
 class Recipe:
     """Scripts, each of which follows `setup`. `exclude`: the files that the dump stands for. The folders of database
-    servers are recognised by their content (storage/server_folders.py). `note`: for the operator, after a restore."""
+    servers are recognised by their content (storage/server_folders.py). `note`: for the operator, after a restore.
+    `file_names`: if set, the dump is an archive of such files, which the host unpacks before the service starts
+    (storage/file_dumps.py); `load` is then only for hosts with an older build."""
 
     setup: str
     dump: str
@@ -44,6 +48,7 @@ class Recipe:
     load: str
     exclude: tuple[str, ...] = ()
     note: str = ""
+    file_names: tuple[str, ...] = ()
 
 
 # While the official images initialise a volume, a temporary server runs that does not listen on TCP.
@@ -209,6 +214,7 @@ done <"$work/list"
         *(f"**/{name}{end}" for name in _SQLITE_NAMES for end in ("", "-wal", "-shm", "-journal")),
         ".fairway-??????",
     ),
+    file_names=_SQLITE_NAMES,
 )
 RECIPES = {"postgres": _POSTGRES, "mariadb": _MARIADB, "sqlite": _SQLITE, "valkey": _VALKEY}
 

@@ -11,7 +11,9 @@ import pytest
 from proto.containers_pb2 import Hook
 from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec, Mount
-from spec.volumes.backup_recipes import with_commands
+from spec.volumes.backup_recipes import RECIPES, with_commands
+from storage.errors import StorageFailure
+from storage.file_dumps import put_files
 
 pytestmark = pytest.mark.root
 
@@ -43,3 +45,27 @@ def test_it_brings_back_all_that_it_excludes_and_leaves_other_mounts_alone(tmp_p
     run(shell, hooks(new, "b").load, dump)
     assert [sql(new / name, "select * from t") for name in names] == ["old", "old", "new", "new"]
     assert (new / "index.db/segment").read_text() == "kept" and (new / "current.db").readlink() == Path("app.db")
+
+
+@pytest.mark.parametrize("shell", [[], ["busybox"]], ids=["debian", "busybox"])
+def test_a_host_unpacks_a_whole_dump_and_follows_no_link(tmp_path: Path, shell: list[str]) -> None:
+    old, outside = tmp_path / "old", tmp_path / "outside"
+    sql(old / "sub/app.db", "create table t as select 'old'")
+    dump = run(shell, with_commands(BackupHooks(recipe="sqlite"), ContainerSpec(), str(old)).dump)
+
+    def unpack(case: str, content: bytes) -> Path:
+        (top := tmp_path / case / "data").mkdir(parents=True, exist_ok=True)
+        top.with_name("dump").write_bytes(content)
+        put_files(top.with_name("dump"), top, ".", RECIPES["sqlite"].file_names)
+        return top
+
+    top = unpack("whole", dump)
+    assert sql(top / "sub/app.db", "select * from t") == "old" and [*top.parent.iterdir()] == [top]
+    with pytest.raises(StorageFailure, match="cannot be unpacked"):
+        unpack("cut", dump[: dump.rindex(b"end\0")] + bytes(1024))
+    outside.mkdir()
+    (tmp_path / "link/data").mkdir(parents=True)
+    (tmp_path / "link/data/sub").symlink_to(outside)
+    with pytest.raises(StorageFailure, match="must be a folder"):
+        unpack("link", dump)
+    assert not [*outside.iterdir()]

@@ -188,8 +188,39 @@ def test_a_destroyed_database_comes_back_as_it_was(cluster: Cluster, name: str) 
     (made,) = json.loads(restic(cluster, "snapshots", "--json", f"--tag=volume={volume}"))
     dump, tags = restic(cluster, "dump", made["id"], "/dump"), [f"--tag={each}" for each in made["tags"]]
     restic(cluster, "backup", "--stdin", "--stdin-filename=dump", *tags, given=dump[: len(dump) * 3 // 4])
-    assert "the load command ended with exit code" in cluster.refused("volume", "restore", volume, "--replace")
+    cause = "the dump cannot be unpacked" if name == "sqlite" else "the load command ended with exit code"
+    assert cause in cluster.refused("volume", "restore", volume, "--replace")
     cluster.wait(lambda: count() == restored, "it has its data again")
+    cluster.remove(name)
+
+
+@pytest.mark.parametrize("subpath", ["", "app"])
+def test_an_app_never_starts_without_its_sqlite_database(cluster: Cluster, subpath: str) -> None:
+    """Like many, this one deletes the attachments that no row refers to when it starts."""
+    name = f"notes{subpath}"
+    script = f"""{SQLITE} /data/app.db 'create table if not exists files (name)'
+        [ -n "$$({SQLITE} /data/app.db 'select * from files')" ] || rm -f /data/attachment; exec sleep 1d"""
+    mount = {"type": "volume", "source": "data", "target": "/data"} | (
+        {"volume": {"subpath": subpath}} if subpath else {}
+    )
+    service = {"image": "sqlite:1", "entrypoint": [], "init": True, "command": ["sh", "-ec", script]}
+    service |= {"volumes": [mount], "x-fairway": {"backup": "sqlite"}}
+    volumes = {"data": {"x-fairway": {"backup": {"to": "nas"}}}}
+    database_images.load(cluster, "sqlite:1", recipe_images.sqlite())
+    if subpath:
+        maker = service | {"volumes": ["data:/data"], "command": ["sh", "-ec", "mkdir -p /data/app; exec sleep 1d"]}
+        cluster.deploy(json.dumps({"name": name, "services": {"db": maker}, "volumes": volumes}))
+    cluster.deploy(json.dumps({"name": name, "services": {"db": service}, "volumes": volumes}))
+
+    def sh(script: str) -> str:
+        return run_in_task(cluster, f"{name}/db", "sh", "-ec", script)
+
+    sh(f"{SQLITE} /data/app.db 'insert into files values (1)'; echo kept >/data/attachment")
+    owner = sh("stat -c %u:%g /data/app.db").strip()
+    cluster.fairway("volume", "backup", f"{name}/data")
+    cluster.fairway("volume", "restore", f"{name}/data", "--replace")
+    cluster.wait(lambda: cluster.ready(f"{name}/db", 1, "host-1"), "it serves again")
+    assert sh("cat /data/attachment; stat -c %u:%g /data/app.db").split() == ["kept", owner]
     cluster.remove(name)
 
 

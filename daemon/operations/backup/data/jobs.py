@@ -22,7 +22,7 @@ from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import level_of
 from raft.store import Store
-from spec.volumes.backup_recipes import with_commands
+from spec.volumes.backup_recipes import SUBPATH, with_commands
 from spec.volumes.backups import STOPPED
 from spec.volumes.storage import full_name
 from storage.mount_plan import clean_subpath
@@ -54,6 +54,8 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))
+            if hooks.recipe:
+                hooks.load.environment[SUBPATH] = posixpath.normpath(mount.subpath)
             yield service, hooks
 
 

@@ -26,9 +26,9 @@ from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, HEALTH_HEALTHY, Volume
 from proto.process import clock, durable
 from proto.volume_data_pb2 import VolumeTarget
-from spec.volumes.backup_recipes import RECIPES
+from spec.volumes.backup_recipes import RECIPES, SUBPATH
 from spec.volumes.backups import DUMP
-from storage import server_folders, volume_import
+from storage import file_dumps, server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import ResticFailure, Write
@@ -72,11 +72,12 @@ class Restorer:
     async def _staged(self, work: BackupContext, path: Path) -> BackupResult:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
-        settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if run.load else []
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
+        loads = run.load and not await _unpack_file_dump(work, fresh)
+        settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if loads else []
         async with self._stage(work) as stage:
             await self._stop(work, stage)
-            if run.load:
+            if loads:
                 task_id, hooks = await self._start(work, stage, fresh)
                 self.gate.end_checks(task_id)
                 result = await self._load(work, (task_id, hooks))
@@ -191,6 +192,21 @@ async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str
         await trio.to_thread.run_sync(volume_import.make_top, path)
     await trio.to_thread.run_sync(checked_folder, fresh)
     return fresh
+
+
+async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
+    """Unpacks a dump that consists of files, and returns whether it is one. Such a service keeps its own database: if
+    it started without that, it might fail, or delete the files that no row refers to."""
+    hooks = next((each for _, each in sorted(work.job.hooks.items()) if each.HasField("load")), BackupHooks())
+    names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
+    if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
+        return False
+    await work.repository.restore(
+        work.job.run.restore.id, fresh.parent, enter_phase(work.progress, "restoring the dump")
+    )
+    dump, subpath = fresh.with_name(DUMP_FILE), hooks.load.environment[SUBPATH]
+    await trio.to_thread.run_sync(file_dumps.put_files, dump, fresh, subpath, names)
+    return True
 
 
 async def _restore_as_files(work: BackupContext, path: Path) -> None:

@@ -1,0 +1,50 @@
+"""Puts the files of a dump among a volume's other restored files, before any task has them. All functions block.
+
+Such a dump is a tar archive with the folder `files`, and last the empty file `end` (spec/volumes/backup_recipes.py).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path, PurePosixPath
+
+from proto.process.umask import usual_umask
+from proto.rules.copy_rules import CopyRefused
+from storage.errors import StorageFailure
+from storage.mount_sources import checked_source
+from storage.trees import remove_tree, unpack_folder
+
+_UNPACKED = "dump-files"
+
+
+@usual_umask()
+def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None:
+    """Moves what has one of these `names` from `dump` to `subpath` below `top`, and deletes `dump`. No link is
+    followed. Raises StorageFailure, OSError."""
+    unpacked = dump.with_name(_UNPACKED)
+    unpacked.mkdir(mode=0o700)
+    try:
+        with dump.open("rb") as archive:
+            unpack_folder(archive, unpacked, "", first=None)
+    except CopyRefused as error:
+        raise StorageFailure(f"the dump cannot be unpacked: {error}") from error
+    dump.unlink()
+    if not os.path.lexists(unpacked / "end"):
+        raise StorageFailure("the dump cannot be unpacked: it is cut short")
+    waiting = [
+        (
+            checked_source(unpacked, "files").path,
+            checked_source(top.parent, top.name, *PurePosixPath(subpath).parts).path,
+        )
+    ]
+    while waiting:
+        source, goal = waiting.pop()
+        for each in sorted(source.iterdir()):
+            if any(fnmatchcase(each.name, name) for name in names) or not os.path.lexists(goal / each.name):
+                remove_tree(goal / each.name)
+                each.rename(goal / each.name)
+            else:
+                waiting.append((checked_source(source, each.name).path, checked_source(goal, each.name).path))
+    remove_tree(unpacked)
