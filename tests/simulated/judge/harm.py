@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 SAMPLE_S = 5.0
 WELL_SAMPLES_MIN = 2  # in a row; a task that keeps crashing may run at one of them
+RESTART_S_MAX = 30.0  # for so long a host that is back is still to blame, since its tasks have yet to start
 EVERY_MINUTE = "* * * * *"
 CLOCK_OFFSET_S_MAX = 1.0
 DOWN, REQUESTS, JOB, DISK = "down", "requests", "job", "disk"
@@ -72,7 +73,12 @@ class Harms:
             harm = before.get(name) or Harm(now_s)
             if found:
                 harm.kind, harm.what, blamed = found
-                harm.culprits, harm.well_count = hosts | blamed, 0
+                returned = {
+                    each
+                    for each in harm.culprits
+                    if each[0] == "node" and now_s - self.trouble_s[each] <= RESTART_S_MAX
+                }
+                harm.culprits, harm.well_count = hosts | returned | blamed, 0
             else:
                 harm.well_count += 1
             if harm.kind and harm.well_count < WELL_SAMPLES_MIN:
