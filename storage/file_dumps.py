@@ -14,6 +14,7 @@ from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_source
+from storage.server_folders import make_subpaths
 from storage.trees import remove_tree, unpack_folder
 
 _UNPACKED = "dump-files"
@@ -33,6 +34,7 @@ def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None
     dump.unlink()
     if not os.path.lexists(unpacked / "end"):
         raise StorageFailure("the dump cannot be unpacked: it is cut short")
+    make_subpaths(top, [subpath])
     waiting = [
         (
             checked_source(unpacked, "files").path,

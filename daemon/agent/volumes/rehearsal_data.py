@@ -22,6 +22,8 @@ RECORD = ".rehearsal"  # in the first pool: the id of the history, then those of
 
 
 class RehearsalData:
+    """`pools` are the folders of the host's pools."""
+
     def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
         self._view, self._pools = view, pools
         self._recorded: list[str] | None = None  # None: not read yet
@@ -60,5 +62,6 @@ class RehearsalData:
             pool / each for pool in self._pools for each in volume_ids if each.isalnum() and (pool / each).exists()
         ]
         for folder in folders:
-            logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, set_aside(folder))
+            aside = set_aside(folder)
+            logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, aside)
         return len(folders)

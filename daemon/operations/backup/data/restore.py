@@ -72,9 +72,9 @@ class Restorer:
     async def _staged(self, work: BackupContext, path: Path) -> BackupResult:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
-        await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         loads = run.load and not await _unpack_file_dump(work, fresh)
         settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if loads else []
+        await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
             await self._stop(work, stage)
             if loads:
