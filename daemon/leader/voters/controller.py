@@ -42,7 +42,7 @@ class VoterController:
         self._addresses: dict[str, Peer] = {}  # what the log says of a voter's address, as far as this leader wrote it
         self._learners: dict[str, Peer] = {}
         self._seen_membership: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
-        self._behind_since_s: dict[str, float] = {}  # of each host without a vote that has yet to catch up
+        self._behind_since_s: dict[str, float] = {}  # of each ready host without a vote that has yet to catch up
 
     def next_step(self) -> VoterStep | None:
         """Returns the change that is due. Hosts that have failed to catch up get no vote until they do."""
@@ -61,7 +61,7 @@ class VoterController:
         """Takes the next step if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
         status = self._member.status()
         nodes = voter_nodes(self._writer.store, status.voters)
-        await self._update_learners(status)
+        await self._update_learners(nodes, status)
         await self._update_addresses(nodes, status)
         if status.lost_logs:
             await self._take_vote_of_lost_disk(status.lost_logs[0])
@@ -85,7 +85,7 @@ class VoterController:
     def _report_stalled(self, nodes: list[objects.Node]) -> None:
         """Raises Refused, so that `doctor` names a host whose vote the cluster needs and cannot get."""
         for node in nodes:
-            if self.is_behind(node.meta.id) and node.state == objects.NODE_STATE_READY:
+            if self.is_behind(node.meta.id):
                 raise Refused(
                     f"{node.meta.name} gets no vote, because it does not receive the cluster's state: can the leader "
                     f"reach its port {node.raft_port}/tcp?",
@@ -120,16 +120,17 @@ class VoterController:
                     await self._member.add_voter(peer)
                 self._addresses[node.meta.id] = peer
 
-    async def _update_learners(self, status: RaftStatus) -> None:
+    async def _update_learners(self, nodes: list[objects.Node], status: RaftStatus) -> None:
         """Replicates the log to hosts of role voter that have no vote, a few at a time, until they have caught up."""
         lag = {peer.node_id: peer.lag_entries for peer in status.peers}
         wanted = {
             node_id: peer for node_id, peer in voter_peers(self._writer.store).items() if node_id not in status.voters
         }
         close = {peer.node_id for peer in status.peers if peer.connected and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES}
+        ready = {node.meta.id for node in nodes if node.state == objects.NODE_STATE_READY}
         self._behind_since_s = {
             node_id: self._behind_since_s.get(node_id, trio.current_time())
-            for node_id in wanted.keys() - close
+            for node_id in (wanted.keys() & ready) - close
             if self._seen_membership.get(node_id) != status.voters
         }
         for node_id in list(self._learners):
