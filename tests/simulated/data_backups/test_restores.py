@@ -238,3 +238,21 @@ def test_two_disks_take_turns_as_one_target(one: Cluster) -> None:
         one.links.repositories["/offsite"] = disk
         one.fairway(*RESTORE)
         assert read(one, "rows") == rows
+
+
+def test_a_task_that_mounts_only_the_folder_of_its_server_can_load_a_dump(one: Cluster) -> None:
+    add_target(one)
+    hooks = {"dump": "cat /data/rows", "load": "sh -c 'cat > /data/rows'", "exclude": ["pg/rows"]}
+    deployed(one)
+    write(one, pg__PG_VERSION="17", pg__rows="first")
+    app = json.loads(
+        compose("db", {"data": {"x-fairway": {"backup": {"to": "offsite"}}}}, **{"x-fairway": {"backup": hooks}})
+    )
+    app["services"]["s"]["volumes"] = [
+        {"type": "volume", "source": "data", "target": "/data", "volume": {"subpath": "pg"}}
+    ]
+    one.deploy(json.dumps(app))
+    one.fairway("volume", "backup", "db/data")
+    write(one, rows="second")
+    one.fairway(*RESTORE)
+    assert read(one, "rows") == "first"
