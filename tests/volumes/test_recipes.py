@@ -173,7 +173,8 @@ def test_a_destroyed_database_comes_back_as_it_was(cluster: Cluster, name: str) 
     assert "It has a dump of" in cluster.fairway("volume", "backup", volume).stdout
     sh(f"touch /tmp/stop; until [ -e /tmp/stopped ]; do sleep 0.1; done; {database.write}")
     written = count()
-    assert "its service worked on it" in cluster.fairway("backup", "verify", "--drill", "--volume", volume).stdout
+    shown = "no health check or `check` command shows" if name == "sqlite" else "its service worked on it"
+    assert shown in cluster.fairway("backup", "verify", "--drill", "--volume", volume).stdout
 
     sh(f"{database.migrate}\nrm /data/uploads/a")
     assert sh(database.describe) != before

@@ -173,7 +173,8 @@ def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
 
 def _is_checked(work: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
     """Returns whether a health check, a probe or a command has shown that the task works."""
-    has_command = hooks.HasField("ready") or (bool(work.job.run.drill_of) and hooks.HasField("check"))
+    asks_server = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
+    has_command = asks_server or (bool(work.job.run.drill_of) and hooks.HasField("check"))
     return has_command or any(
         each.status.health == HEALTH_HEALTHY for each in work.users() if each.task.meta.id == task_id
     )
