@@ -139,7 +139,7 @@ def _has_clients(service: objects.Service) -> bool:
 
 def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
-    service, ready = health.service, [task for task in health.tasks if wanted(task) and task.status.ready]
+    service, ready = health.service, health.ready_tasks
     if found := health.tolerated_failure():
         assert found.task is not None
         critical = all(task.status.health == objects.HEALTH_UNHEALTHY for task in ready)

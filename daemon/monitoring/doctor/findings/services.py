@@ -52,7 +52,8 @@ class ServiceHealth:
         self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
         self.wanted = desired_running_count(service, tasks)
-        self.ready = sum(wanted(task) and task.status.ready for task in tasks)
+        self.ready_tasks = [task for task in tasks if wanted(task) and task.status.ready]
+        self.ready = len(self.ready_tasks)
         self.unready = [task for task in tasks if wanted(task) and not task.status.ready]
 
     @property
@@ -97,8 +98,9 @@ class ServiceHealth:
 
     def tolerated_failure(self) -> ServiceProblem | None:
         """Reports tasks that stay in service despite their health check, as `on_unhealthy: keep` asks."""
-        ready = (task for task in self.tasks if wanted(task) and task.status.ready)
-        failing = sorted((each for each in ready if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key)
+        failing = sorted(
+            (each for each in self.ready_tasks if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key
+        )
         if not failing:
             return None
         names = format_list(sorted(task.meta.name for task in failing))

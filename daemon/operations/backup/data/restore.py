@@ -195,6 +195,13 @@ async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str
     return fresh
 
 
+async def _download_dump(work: BackupContext, fresh: Path) -> Path:
+    """Puts the dump beside the restored files in `fresh`, and returns its path."""
+    tell = enter_phase(work.progress, "restoring the dump")
+    await work.repository.restore(work.job.run.restore.id, fresh.parent, tell)
+    return fresh.with_name(DUMP_FILE)
+
+
 async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
     """Unpacks a dump that consists of files, and returns whether it is one. Such a service keeps its own database: if
     it started without that, it might fail, or delete the files that no row refers to."""
@@ -202,10 +209,7 @@ async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
     names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
     if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
         return False
-    await work.repository.restore(
-        work.job.run.restore.id, fresh.parent, enter_phase(work.progress, "restoring the dump")
-    )
-    dump, subpath = fresh.with_name(DUMP_FILE), hooks.load.environment[SUBPATH]
+    dump, subpath = await _download_dump(work, fresh), hooks.load.environment[SUBPATH]
     await trio.to_thread.run_sync(file_dumps.put_files, dump, fresh, subpath, names)
     return True
 
@@ -214,8 +218,7 @@ async def _restore_as_files(work: BackupContext, path: Path) -> None:
     """Restores the backup as plain files; a dump becomes one file among the others."""
     fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
     if snapshot.kind == DUMP:
-        await work.repository.restore(snapshot.id, fresh.parent, enter_phase(work.progress, "restoring the dump"))
-        await trio.to_thread.run_sync(volume_import.add_file, fresh.with_name(DUMP_FILE), fresh)
+        await trio.to_thread.run_sync(volume_import.add_file, await _download_dump(work, fresh), fresh)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
 
 
