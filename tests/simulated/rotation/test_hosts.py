@@ -37,6 +37,12 @@ def wait_down(cluster: Cluster, *hosts: Host) -> None:
     cluster.wait_stored(lambda: all(cluster.node(each).state == objects.NODE_STATE_DOWN for each in hosts), "down")
 
 
+def wait_caught_up(cluster: Cluster, voter: Host) -> None:
+    """A voter takes the new key from the log, which can arrive after the host is ready."""
+    cluster.wait(lambda: voter.raft.member.store.revision == cluster.store.revision, "the voter has the log", 5)
+    cluster.sleep(0.1)
+
+
 def test_a_voter_and_a_worker_return_after_two_rotations(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=3, workers=1)
     voter, worker = cluster.followers()[0], cluster.hosts[3]
@@ -46,21 +52,22 @@ def test_a_voter_and_a_worker_return_after_two_rotations(make_cluster: Callable[
     voter.power_on()
     worker.power_on()
     assert cluster.wait_steady() < 5
-    cluster.wait(lambda: voter.raft.member.store.revision == cluster.store.revision, "the voter has the log", 5)
-    cluster.sleep(0.1)
+    wait_caught_up(cluster, voter)
     assert_all_current(cluster)
 
 
 @pytest.mark.release
 def test_hosts_return_after_a_rotation_when_all_certificates_have_expired(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=3, workers=1)
-    wait_down(cluster, cluster.followers()[0], cluster.hosts[3])
+    voter = cluster.followers()[0]
+    wait_down(cluster, voter, cluster.hosts[3])
     rotate(cluster)
     for host in cluster.hosts:
         host.jump_clock((NODE_LIFETIME_DAYS + 1) * 86_400)
         if host.powered:
             host.cut_power()
     cluster.make_whole()
+    wait_caught_up(cluster, voter)
     assert_all_current(cluster)
 
 
