@@ -9,6 +9,11 @@ def row(within: Page | Locator, text: str) -> Locator:
     return within.get_by_role("row").filter(has_text=text)
 
 
+def host_row(page: Page, name: str) -> Locator:
+    """In the list of hosts, where the problem of one host can name another."""
+    return page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True))
+
+
 def item(page: Page, region: str, text: str) -> Locator:
     return page.get_by_role("region", name=region).get_by_role("listitem").filter(has_text=text)
 

@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.web.browser import PHONE, User, signed_in
-from tests.system.web.finding import button, confirm, follow, item, row, tab
+from tests.system.web.finding import button, confirm, follow, host_row, item, row, tab
 
 pytestmark = pytest.mark.lab
 
@@ -94,7 +94,7 @@ def test_urls_are_on_the_first_tabs_and_in_the_list_of_apps(viewer: User, cluste
 
 def test_lists_show_real_use_and_charts_show_limits(viewer: User) -> None:
     page = viewer.open("/hosts")
-    expect(row(page, "host-2")).to_contain_text(re.compile(rf"%{AMOUNT} of {AMOUNT}[\d.]+%"))
+    expect(host_row(page, "host-2")).to_contain_text(re.compile(rf"%{AMOUNT} of {AMOUNT}[\d.]+%"))
     expect(row(viewer.go("/apps"), "cafe")).to_contain_text(re.compile(f"%{AMOUNT}"))
     expect(row(viewer.go("/volumes"), "cafe/data")).to_contain_text(re.compile(f"{AMOUNT} of 32 MiB"))
     expect(row(viewer.go("/services"), "cafe/web")).to_contain_text(re.compile(f"%{AMOUNT} of 64 MiB"))

@@ -13,7 +13,7 @@ from proto import control_pb2 as control
 from tests.system.cluster import Cluster
 from tests.system.conftest import unique_name
 from tests.system.web.browser import DESKTOP, PHONE, User, signed_in
-from tests.system.web.finding import button, confirm, follow, item, row, tab
+from tests.system.web.finding import button, confirm, follow, host_row, item, row, tab
 
 pytestmark = pytest.mark.lab
 
@@ -95,7 +95,7 @@ def test_the_first_page_says_what_is_wrong_and_leads_to_the_log(user: User) -> N
 
 def test_hosts(user: User, cluster: Cluster) -> None:
     page = user.open("/hosts")
-    expect(row(page, cluster.leader())).to_contain_text("Leader")
+    expect(host_row(page, cluster.leader())).to_contain_text("Leader")
     follow(page, "host-2")
     expect(page.get_by_role("main")).to_contain_text(cluster.lab.address("host-2"))
     expect_offered(user, button(page, "Drain"))
@@ -275,7 +275,7 @@ def test_keyboard_search_theme_and_phone(viewer: User, cluster: Cluster) -> None
     page = viewer.open("/apps/default/nothing")
     expect(page.get_by_role("alert")).to_contain_text("There is no app nothing")
     page.keyboard.type("gh")
-    expect(row(page, "host-1")).to_be_visible()
+    expect(host_row(page, "host-1")).to_be_visible()
     page.keyboard.type("jj")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", level=1)).to_have_text("host-2")
@@ -299,7 +299,7 @@ def test_keyboard_search_theme_and_phone(viewer: User, cluster: Cluster) -> None
 
 def test_a_hidden_tab_holds_no_stream(viewer: User) -> None:
     page = viewer.open("/hosts")
-    expect(row(page, "host-1")).to_be_visible()
+    expect(host_row(page, "host-1")).to_be_visible()
     hide = """(value) => {
         Object.defineProperty(document, "hidden", {value, configurable: true});
         document.dispatchEvent(new Event("visibilitychange"));
