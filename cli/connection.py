@@ -449,14 +449,14 @@ def _open(target: Target, place: str) -> grpc.Channel:
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
 
 
-def level_of(cluster: Cluster, operation: str) -> int:
+def feature_level_of(cluster: Cluster, operation: str) -> int:
     reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True))
     return max(reply.cluster.feature_level, 1)
 
 
 def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int, str]]) -> None:
     """Raises CommandFailed if the cluster is below one of these levels. Each has a plural that says what needs it."""
-    present = level_of(cluster, operation) if needed else 0
+    present = feature_level_of(cluster, operation) if needed else 0
     for level, what in needed:
         if present < level:
             raise CommandFailed(

@@ -13,7 +13,7 @@ from net.model import Counters
 from net.nftables.table import table_name
 from net.outside_changes import OutsideChanges
 from net.table_changes import TableChanges
-from proto.process import beat
+from proto.process import ticker
 from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
@@ -67,9 +67,9 @@ class CheckLoop:
         while True:
             now = trio.current_time()
             calm_seconds = min(
-                max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * beat.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
+                max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * ticker.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
             )
-            with trio.move_on_at(max(now + wait_seconds, beat.due(calm_seconds) if calm else now)):
+            with trio.move_on_at(max(now + wait_seconds, ticker.due(calm_seconds) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
             if self._changed_outside.is_set():  # else others still wait for it

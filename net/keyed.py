@@ -15,7 +15,7 @@ Pair = tuple[T | None, T | None]  # a value before (None: it came) and after (No
 _PARTS = 256  # a change copies one part: about 200 values of 50,000
 
 
-class Keyed(Collection[T]):
+class KeyedCollection(Collection[T]):
     """Values with unique keys, in no useful order. Any thread may read it."""
 
     def __init__(self, key: Callable[[T], str]) -> None:
@@ -33,17 +33,17 @@ class Keyed(Collection[T]):
         return any(value == each for each in self)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Keyed) and self._parts == other._parts
+        return isinstance(other, KeyedCollection) and self._parts == other._parts
 
     def __repr__(self) -> str:
-        return f"Keyed({list(self)})"
+        return f"KeyedCollection({list(self)})"
 
     def get(self, key: str) -> T | None:
         return self._parts[_part(key)].get(key)
 
-    def updated(self, put: Iterable[T] = (), removed: Iterable[T] = ()) -> Keyed[T]:
+    def updated(self, put: Iterable[T] = (), removed: Iterable[T] = ()) -> KeyedCollection[T]:
         """First without `removed`, then with `put`; itself where both are empty."""
-        after = Keyed(self._key)
+        after = KeyedCollection(self._key)
         parts = after._parts = self._parts.copy()
         for value, stays in chain(((each, False) for each in removed), ((each, True) for each in put)):
             key = self._key(value)
@@ -55,7 +55,7 @@ class Keyed(Collection[T]):
                 parts[number].pop(key, None)
         return self if after == self else after
 
-    def changes_since(self, old: Keyed[T]) -> Iterator[Pair[T]]:
+    def changes_since(self, old: KeyedCollection[T]) -> Iterator[Pair[T]]:
         for before, after in zip(old._parts, self._parts, strict=True):
             if before is not after:
                 yield from ((value, None) for key, value in before.items() if key not in after)
@@ -70,18 +70,18 @@ def _part(key: str) -> int:
 
 
 class Follower(Generic[T]):
-    """Tells how each version of a collection differs from the one before. Only a `Keyed` is not walked whole."""
+    """Tells how each version of a collection differs from the last. Any but a `KeyedCollection` is walked whole."""
 
     def __init__(self, key: Callable[[T], str]) -> None:
         self._key = key
         self._given: Collection[T] = ()
-        self._known = Keyed(key)
+        self._known = KeyedCollection(key)
 
     def advance(self, values: Collection[T]) -> list[Pair[T]]:
         if values is self._given:
             return []
         old, self._given = self._known, values
-        self._known = values if isinstance(values, Keyed) else Keyed(self._key).updated(values)
+        self._known = values if isinstance(values, KeyedCollection) else KeyedCollection(self._key).updated(values)
         return list(self._known.changes_since(old))
 
 

@@ -3,7 +3,7 @@
 Addresses are IPv4 in dotted form, MACs in colon form, pools and blocks in CIDR form; IPv6 addresses are derived from
 those (`net/addresses.py`), only a host's own on the underlay may be one. The planners take an object that is the *same*
 object as last time as unchanged without looking into it, so who builds a `DesiredNetwork` should keep the parts that
-did not change, and give the large ones as `Keyed` collections (net/keyed.py), by the keys below.
+did not change, and give the large ones as `KeyedCollection`s (net/keyed.py), by the keys below.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Host:
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
     daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
     partial: bool = False  # it knows only the endpoints that it needs: an address that it does not know may be a task's
-    far: bool = False  # it is in another site than the local host
+    in_other_site: bool = False  # than the local host
     public_address: str = ""
     serves_routes: bool = False  # if the cluster has any
     open_metrics_port: int = 0  # TCP, where its settings open that port to tasks

@@ -44,9 +44,9 @@ from net.tasks.listeners import Listener, socket_counts
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
-from proto.process import beat
+from proto.process import ticker
+from proto.process.background_loops import keep_running
 from proto.process.fault_boundary import describe
-from proto.process.side_loops import keep_running
 from proto.process.signals import Signal
 
 log = logging.getLogger(__name__)
@@ -412,11 +412,11 @@ class Network:
         """The kernel does not tell when a program begins to listen."""
         await self._applied.wait()
         while True:
-            counts, due = socket_counts(), beat.due(beat.IDLE_INTERVAL_S)
+            counts, due = socket_counts(), ticker.due(ticker.IDLE_INTERVAL_S)
             settled = await self._look_at_listeners()
-            await beat.sleep(_LISTENERS_EVERY_SECONDS)
+            await ticker.sleep(_LISTENERS_EVERY_SECONDS)
             while settled and counts and trio.current_time() < due and socket_counts() == counts:
-                await beat.sleep(_LISTENERS_EVERY_SECONDS)
+                await ticker.sleep(_LISTENERS_EVERY_SECONDS)
 
     async def _look_at_listeners(self) -> bool:
         """False where another look is needed soon."""

@@ -12,7 +12,7 @@ from net.errors import NetworkError
 from net.model import DesiredNetwork
 from net.probes.dns_self_check import CHECK_EVERY_SECONDS, DnsSelfCheck
 from net.probes.observer import connection_count
-from proto.process import beat
+from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class SlowChecks:
 
     async def _check_names(self) -> None:
         while True:
-            await beat.sleep(CHECK_EVERY_SECONDS)
+            await ticker.sleep(CHECK_EVERY_SECONDS)
             desired = self._desired()
             if desired is not None:
                 found, restart = await self._dns.check(desired.config.dns_domain)
@@ -56,7 +56,7 @@ class SlowChecks:
         wait_seconds, due = SWEEP_EVERY_SECONDS, 0.0
         swept: DesiredNetwork | None = None
         while True:
-            await beat.sleep(wait_seconds)
+            await ticker.sleep(wait_seconds)
             desired = self._desired()
             began = trio.current_time()
             if desired is None or (desired is swept and not self._sweep.has_suspects and began < due):

@@ -10,7 +10,7 @@ from raft.features import CLUSTERS, level
 from raft.store import Store
 
 
-def level_of(store: Store) -> int:
+def feature_level_of(store: Store) -> int:
     """The cluster's level; 1 while there is no cluster yet."""
     return max((level(cluster.feature_level) for cluster in store.table(objects.Cluster)), default=1)
 
@@ -30,9 +30,9 @@ def raises_to(transaction: Transaction) -> int:
 def too_early(store: Store, transaction: Transaction) -> str:
     """Why a leader must not propose a transaction as yet, in words; empty where it may."""
     needed = level(transaction.feature_level)
-    if needed == 1 or needed <= max(level_of(store), raises_to(transaction)):
+    if needed == 1 or needed <= max(feature_level_of(store), raises_to(transaction)):
         return ""
     return (
-        f"the change needs feature level {needed}, the cluster is at {level_of(store)}: "
+        f"the change needs feature level {needed}, the cluster is at {feature_level_of(store)}: "
         "upgrade fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)"
     )

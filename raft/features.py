@@ -7,7 +7,7 @@ the others. Fields that are only data need no level: protobuf keeps what a build
 
 To add a table, a kind of command or a rule that changes what applying one does: raise FEATURE_LEVEL in
 proto/rules/levels.py by one, give the kind that `level` in raft/schema.py (or the transaction, by `Draft.needs`), and
-propose it only where `level_of(store)` has reached it.
+propose it only where `feature_level_of(store)` has reached it.
 """
 
 from __future__ import annotations

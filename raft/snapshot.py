@@ -18,7 +18,7 @@ from proto import raft_pb2
 from proto.raft_pb2 import RaftSnapshotRecord
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import TransactionResult
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.entry import membership_message, peers_of
 from raft.features import level, require
 from raft.schema import kind_of_table
@@ -55,7 +55,7 @@ class Piece:
 def take(store: Store, index: int, term: int, membership: tuple[Peer, ...]) -> Snapshot:
     """The store as it is now."""
     found, requests = store.objects(), store.requests()
-    return Snapshot(index, term, store.revision, membership, found, requests, level_of(store))
+    return Snapshot(index, term, store.revision, membership, found, requests, feature_level_of(store))
 
 
 class Outgoing:

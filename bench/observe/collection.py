@@ -34,7 +34,7 @@ _PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "d
 _WITHOUT = """
 def _idle(feature):
     from dataclasses import replace
-    return lambda parts: (replace(each, side_loops={}) for each in feature(parts))
+    return lambda parts: (replace(each, background_loops={}) for each in feature(parts))
 
 FEATURES = [_idle(each) if each in (monitoring.metrics, monitoring.history) else each for each in FEATURES]
 """

@@ -25,7 +25,7 @@ from typing import Any
 import trio
 
 from bench.scale.datagrams import Datagrams
-from bench.scale.host import Host, Shared, spread_beats
+from bench.scale.host import Host, Shared, spread_ticks
 from daemon.node.errors import Refused
 from lab.layout import SWITCH_ADDRESS
 from proto.process import grpc_trio
@@ -129,7 +129,7 @@ def main() -> None:
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     gc.set_threshold(50_000, 50, 1_000)  # a full collection would stop all hosts at once
-    spread_beats()
+    spread_ticks()
     grpc_trio.run(_serve)
 
 

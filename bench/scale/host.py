@@ -29,7 +29,7 @@ from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest
-from proto.process import beat
+from proto.process import ticker
 from proto.process.clock import unix_ms
 from proto.process.sockets import Sockets
 from proto.rules.levels import FEATURE_LEVEL
@@ -39,9 +39,9 @@ CONFIG = Config()
 _PHASE_S = contextvars.ContextVar("phase_s", default=0.0)
 
 
-def spread_beats() -> None:
-    """Gives each host's beat a phase of its own, as the clocks of real hosts have."""
-    due = beat.due
+def spread_ticks() -> None:
+    """Gives each host's ticker a phase of its own, as the clocks of real hosts have."""
+    due = ticker.due
 
     def shifted(period_s: float) -> float:
         if period_s <= 0:
@@ -49,7 +49,7 @@ def spread_beats() -> None:
         at_s = due(period_s) + _PHASE_S.get() % period_s
         return at_s - period_s if at_s - period_s * 1.1 > trio.current_time() else at_s
 
-    beat.due = shifted
+    ticker.due = shifted
 
 
 @dataclass

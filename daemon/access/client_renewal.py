@@ -19,7 +19,7 @@ from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
 from proto.contexts_pb2 import RecordAdminRequest
 from proto.objects_pb2 import Meta
 from proto.rules.levels import ACCESS_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 
 DAY_MS = 86_400_000
@@ -65,7 +65,7 @@ def knows_key(account: Account, key: PublicKey) -> bool:
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
     """Returns whether a renewal would record the key, which a CA rotation needs. That applies to the first operator,
     to one whose voter was lost too early, and to any key that is newer than a restored backup."""
-    if level_of(store) < ACCESS_LEVEL:
+    if feature_level_of(store) < ACCESS_LEVEL:
         return False
     if (account := account_of(store, peer)) is not None:
         return not knows_key(account, key)
@@ -73,7 +73,7 @@ def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
 
 
 def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
-    if peer.kind is PeerKind.OPERATOR and level_of(draft.store) >= ACCESS_LEVEL:
+    if peer.kind is PeerKind.OPERATOR and feature_level_of(draft.store) >= ACCESS_LEVEL:
         plan_admin(draft, RecordAdminRequest(name=peer.name, public_key_sha256=public_key_sha256(key)))
         return
     if (account := account_of(draft.store, peer)) is None:

@@ -34,7 +34,7 @@ def audit(parts: Parts) -> Iterator[Feature]:
         voter, index = own.context, own.audit_index
         retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
         yield Feature(
-            side_loops={"audit records": own.audit.run, "audit index": index.run},
+            background_loops={"audit records": own.audit.run, "audit index": index.run},
             leader_loops=lambda _: [retention.loop(), AuditSender(voter, index).loop()],
             control_handlers=[ControlAudit(index)],
             around_calls=[partial(audited, own.audit)],
@@ -44,14 +44,14 @@ def audit(parts: Parts) -> Iterator[Feature]:
 def contexts(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         yield Feature(
-            side_loops={"new admins": partial(record_new_admins, voter)}, control_handlers=[ControlContexts()]
+            background_loops={"new admins": partial(record_new_admins, voter)}, control_handlers=[ControlContexts()]
         )
 
 
 def accounts(parts: Parts) -> Iterator[Feature]:
     memory = parts.revocations
     yield Feature(
-        side_loops={"revocations": partial(memory.run, parts.peers, parts.link.leader)},
+        background_loops={"revocations": partial(memory.run, parts.peers, parts.link.leader)},
         followers=[memory.view_changed],
         host_handlers=[RevocationsApi(parts.voter)],
     )
@@ -67,7 +67,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
 
     enforcement = Enforcement(voter, memory)
     yield Feature(
-        side_loops={"open streams": enforcement.run},
+        background_loops={"open streams": enforcement.run},
         leader_loops=lambda _: [Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
         around_calls=[enforcement.around],

@@ -36,8 +36,8 @@ from daemon.node.process.watchdog import watched
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
-from proto.process import beat
-from proto.process.side_loops import keep_running
+from proto.process import ticker
+from proto.process.background_loops import keep_running
 from proto.process.signals import Signal
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
@@ -377,7 +377,7 @@ class Agent:
         while True:
             with watched("containers"):
                 await self._list()
-            await beat.sleep(POLL_INTERVAL_S if self._containers_known else RETRY_S)
+            await ticker.sleep(POLL_INTERVAL_S if self._containers_known else RETRY_S)
 
     async def _list(self) -> None:
         try:

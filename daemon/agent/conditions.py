@@ -16,7 +16,7 @@ from daemon.node.config.sections import Config
 from daemon.node.host.conditions import FileSystem, clock_condition, conditions_of, is_clean
 from daemon.node.host.system import System
 from proto.objects_pb2 import NodeCondition
-from proto.process import beat
+from proto.process import ticker
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class ConditionAgent:
         """Polls until cancelled."""
         while True:
             await self.poll()
-            await beat.sleep(beat.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
+            await ticker.sleep(ticker.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
 
     async def poll(self) -> None:
         """Polls once. A check that hangs is reported, and no other is started until it returns."""

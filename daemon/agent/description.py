@@ -10,7 +10,7 @@ from daemon.node.host.system import System
 from net.network import Network
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import ticker
 from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
@@ -35,7 +35,7 @@ class DescriptionAgent:
             await self._runtime.wait_healthy()
         while True:
             missing = await self._poll()
-            with trio.move_on_at(beat.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
+            with trio.move_on_at(ticker.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
                 await self._wait_changed()
 
     async def _wait_changed(self) -> None:

@@ -9,7 +9,7 @@ import trio
 
 from daemon.agent.reports import Reports
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import ticker
 from runtime.cdi.devices import host_devices
 from runtime.cdi.folders import CdiFolders, missing_device_file
 
@@ -34,7 +34,7 @@ class DeviceAgent:
         """Polls until cancelled."""
         while True:
             await self.poll()
-            await beat.sleep(POLL_INTERVAL_S if self._has_any else beat.IDLE_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S if self._has_any else ticker.IDLE_INTERVAL_S)
 
     async def poll(self) -> None:
         """Polls once, leaving out devices whose device files are missing. On failure, the last report stands."""

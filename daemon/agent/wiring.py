@@ -40,7 +40,7 @@ def description(parts: Parts) -> Iterator[Feature]:
 
     yield Feature(
         starts=[find_devices],
-        side_loops={
+        background_loops={
             "devices": devices.run,
             "host conditions": ConditionAgent(config, system, lambda: runtime.error, reports).run,
             "host description": DescriptionAgent(system, runtime, parts.network, reports).run,
@@ -52,7 +52,7 @@ def tasks(parts: Parts) -> Iterator[Feature]:
     runtime, view = parts.runtime, parts.view
     debugging = DebugContainers(runtime, parts.images, view, parts.task_folders)
     yield Feature(
-        side_loops={"debug containers": debugging.run},
+        background_loops={"debug containers": debugging.run},
         host_handlers=[
             TasksApi(runtime, view, parts.attachments, debugging),
             TaskAccessApi(runtime, parts.agent.stop_task),
@@ -68,14 +68,14 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
         parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
     )
     parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
-    yield Feature(side_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
+    yield Feature(background_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
 
 
 def volumes(parts: Parts) -> Iterator[Feature]:
     host_volumes, data_guard, local = parts.host_volumes, parts.data_guard, parts.volumes
     yield Feature(
         vital_loops=[host_volumes.run],
-        side_loops={
+        background_loops={
             "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
             "presence of volumes": data_guard.run,
         },
@@ -88,7 +88,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
 
 
 def garbage(parts: Parts) -> Iterator[Feature]:
-    yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
+    yield Feature(background_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
     if parts.voter is not None:
         yield Feature(control_handlers=[ControlGarbage()])
 
@@ -101,7 +101,7 @@ def disk_guard(parts: Parts) -> Iterator[Feature]:
     )
     guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
-    yield Feature(side_loops={"disk guard": guard.run}, followers=[guard.changed])
+    yield Feature(background_loops={"disk guard": guard.run}, followers=[guard.changed])
     if (voter := parts.voter) is not None:
         yield Feature(
             leader_loops=lambda _: [accounting_loop(voter)],

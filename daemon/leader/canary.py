@@ -11,8 +11,8 @@ from daemon.leader.orchestration.services.canary import CanaryVerdict, evaluate_
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
 from daemon.node.errors import Refused
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
-from daemon.state.leases import LeasePool
 from daemon.state.services import has_active_canary_check
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad

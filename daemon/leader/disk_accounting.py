@@ -10,7 +10,7 @@ from daemon.state.draft import Draft
 from daemon.state.usage import Holdings, sized_bytes
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import TenantDiskUse
-from proto.process import beat
+from proto.process import ticker
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 
@@ -21,7 +21,7 @@ def accounting_loop(voter: VoterContext) -> Loop:
         await leading.writer.commit(lambda draft: plan_disk_use(draft, leading.sessions.written))
 
     return Loop(
-        "disk use of tenants", beat.IDLE_INTERVAL_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated
+        "disk use of tenants", ticker.IDLE_INTERVAL_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated
     )
 
 

@@ -13,10 +13,10 @@ from google.protobuf.message import Message
 
 from daemon.node.errors import Refused
 from daemon.node.process.watchdog import watched
-from proto.process import beat
+from proto.process import ticker
+from proto.process.background_loops import innermost, kind_and_place
 from proto.process.backoff import Backoff
 from proto.process.fault_boundary import FaultBoundary, RoundFaultBoundary
-from proto.process.side_loops import innermost, kind_and_place
 from raft.errors import NotServed
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -147,7 +147,7 @@ class Loops:
                     await self._until_needed(loop)
                     continue
                 rest_s = (trio.current_time() - began_s) / loop.share_max
-                with trio.move_on_at(beat.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
+                with trio.move_on_at(ticker.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
                     await changed.wait()
                     await trio.sleep(loop.settle_s)
                 rested_s = began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX)
@@ -159,7 +159,7 @@ class Loops:
         with contextlib.suppress(Exception):  # the round meets it again, and reports it
             while True:
                 await self._store.changed(self._store.revision)
-                await beat.sleep(loop.every_s)
+                await ticker.sleep(loop.every_s)
                 if loop.needed(self._store):
                     return
 

@@ -21,7 +21,7 @@ from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 from spec.volumes.storage import Can, capabilities
@@ -57,7 +57,7 @@ class VolumeLeases:
             if is_leased(volume) and _key(volume) == key:
                 self._renewed[key] = self._clock(), _longest_ms(store, volume)
                 reply.lease_ms[key[0]] = volume.claim.lease_ms
-                if level_of(store) >= DATA_LEVEL:
+                if feature_level_of(store) >= DATA_LEVEL:
                     reply.terms[key[0]].CopyFrom(_terms(store, volume))
                     if request.stop_id and request.stop_id == node.life.stop_id:
                         reply.lease_ms[key[0]] = self._renewed[key][1]
@@ -92,14 +92,14 @@ class VolumeLeases:
                     Claim.STATE_EXPIRED,
                     draft.now_unix_ms - int(silent_s * 1000),
                 )
-                if level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
+                if feature_level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
                     wait_ms = math.ceil(self._expiry_s(volume, volume.claim.lease_ms) * 1000)
                     volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
 
 
 def _longest_ms(store: Store, volume: Volume) -> int:
     node = store.get(Node, volume.node_id)
-    restarts = level_of(store) >= DATA_LEVEL and (node is None or node.life.stop == DaemonLife.STOP_DAEMON)
+    restarts = feature_level_of(store) >= DATA_LEVEL and (node is None or node.life.stop == DaemonLife.STOP_DAEMON)
     return max(volume.claim.lease_ms, RESTART_LEASE_MS if restarts else 0)
 
 

@@ -45,7 +45,7 @@ from raft.store import Store
 
 def doctor(parts: Parts) -> Iterator[Feature]:
     yield Feature(
-        side_loops={"path probes": parts.doctor.run},
+        background_loops={"path probes": parts.doctor.run},
         host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
         metrics=[HostMetrics(parts.subject)],
     )
@@ -59,7 +59,7 @@ def history(parts: Parts) -> Iterator[Feature]:
     parts.usage.subscribe(recorder.take)
     yield Feature(
         vital_loops=[archive.close_on_cancel],
-        side_loops={"history": recorder.write, "history summaries": recorder.send_summaries},
+        background_loops={"history": recorder.write, "history summaries": recorder.send_summaries},
         host_handlers=[archive],
     )
     if parts.voter is not None:
@@ -69,7 +69,7 @@ def history(parts: Parts) -> Iterator[Feature]:
 def events(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         log = parts.events
-        yield Feature(side_loops={"webhooks": WebhookSender(voter, log).run})
+        yield Feature(background_loops={"webhooks": WebhookSender(voter, log).run})
 
 
 def receivers(parts: Parts) -> Iterator[Feature]:
@@ -84,7 +84,7 @@ def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
     agent = AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing)
     parts.usage.subscribe(agent.on_sample)
-    yield Feature(side_loops={"log patterns": logs.run, "host checks": agent.run}, followers=[logs.changed])
+    yield Feature(background_loops={"log patterns": logs.run, "host checks": agent.run}, followers=[logs.changed])
     if (own := parts.voter_parts) is not None:
         voter, updates, trackers = own.context, own.image_updates, own.health
         yield Feature(
@@ -100,11 +100,11 @@ def metrics(parts: Parts) -> Iterator[Feature]:
     parts.metrics.before_reading(usage.refresh)
     parts.metrics.before_reading(routes.refresh)
     yield Feature(
-        side_loops={"usage": parts.usage.run}, host_handlers=[ScrapersApi(parts.voter)], metrics=[usage, routes]
+        background_loops={"usage": parts.usage.run}, host_handlers=[ScrapersApi(parts.voter)], metrics=[usage, routes]
     )
     if port := metrics_port(parts.config):
         address = parts.config.metrics.listen_address or parts.config.api.listen_address
-        yield Feature(side_loops={"metrics port": partial(_server(parts, port).run, address, port)})
+        yield Feature(background_loops={"metrics port": partial(_server(parts, port).run, address, port)})
     if (own := parts.voter_parts) is not None:
         cluster = ClusterMetrics(own.context)
         parts.metrics.before_reading(cluster.refresh)
@@ -133,7 +133,7 @@ def summaries(parts: Parts) -> Iterator[Feature]:
         voter, archive, audit = own.context, own.event_archive, own.audit_index
         lists = ControlSummaries(Tallies(voter.store), own.health.current, archive, audit)
         yield Feature(
-            side_loops={
+            background_loops={
                 "events": archive.follow,
                 "file of events": archive.write,
                 "missed events": partial(fill_gaps, voter, archive),

@@ -30,7 +30,7 @@ def regions(parts: Parts) -> Iterator[Feature]:
     if (own := parts.voter_parts) is not None:
         exchange = own.regions
         yield Feature(
-            side_loops={"connections to regions": exchange.links.run},
+            background_loops={"connections to regions": exchange.links.run},
             leader_loops=lambda _: [exchange.loop()],
             control_handlers=[ControlRegions(exchange)],
             around_calls=[partial(crossing_regions, exchange.links)],
@@ -62,14 +62,14 @@ def routes(parts: Parts) -> Iterator[Feature]:
         yield Feature(leader_loops=lambda _: certificates.loops(), control_handlers=[ControlRoutes()])
         yield Feature(leader_loops=lambda _: [KeySetController(voter).loop()])
         page = WebPageAgent(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
-        yield Feature(side_loops={"web page": page.run})
+        yield Feature(background_loops={"web page": page.run})
 
 
 def paths(parts: Parts) -> Iterator[Feature]:
     voter, session = parts.voter, parts.link.connection
 
     async def rerouted(node_ids: Collection[str]) -> None:
-        if voter is not None and any(node.meta.id in node_ids for node in parts.paths.voters()):
+        if voter is not None and any(node.meta.id in node_ids for node in parts.peer_addresses.voters()):
             voter.member.moved(parts.places.own_address())
         for node_id in node_ids:
             await parts.peers.forget(node_id)
@@ -82,13 +82,13 @@ def paths(parts: Parts) -> Iterator[Feature]:
     parts.tunnel.rerouted = rerouted
     client = RosterClient(
         parts.identity,
-        parts.paths,
+        parts.peer_addresses,
         parts.machine.sockets,
         stored_voters,
         lambda: session.connected,
         parts.agent.removed,
     )
-    yield Feature(side_loops={"paths to the voters": client.run}, followers=[parts.paths.sync_from_view])
+    yield Feature(background_loops={"paths to the voters": client.run}, followers=[parts.peer_addresses.sync_from_view])
     if voter is not None:
 
         async def choose_relay() -> None:

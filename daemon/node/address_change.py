@@ -16,7 +16,7 @@ import trio
 from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from proto.host_pb2 import LeaderMovedRequest
-from proto.process import beat
+from proto.process import ticker
 from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
@@ -35,10 +35,10 @@ async def follow_own_address(
     """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
     known, period_s = address(), POLL_INTERVAL_S
     while True:
-        with trio.move_on_at(beat.due(period_s)) as timeout:
+        with trio.move_on_at(ticker.due(period_s)) as timeout:
             await wait_for_event()
         current = address()
-        period_s = beat.IDLE_INTERVAL_S if timeout.cancelled_caught and current == known else POLL_INTERVAL_S
+        period_s = ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current == known else POLL_INTERVAL_S
         if current != known:
             logger.warning("this host has the address %s now, before it had %s", current, known)
             known = current

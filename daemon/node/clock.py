@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import trio
 
-from proto.process import beat, clock
+from proto.process import clock, ticker
 
 logger = logging.getLogger(__name__)
 
@@ -58,6 +58,6 @@ class ProcessClock:
     async def run(self) -> None:
         """Ticks until cancelled."""
         while True:
-            due_s = beat.due(self._tick_s)
+            due_s = ticker.due(self._tick_s)
             await trio.sleep_until(due_s)
             self.tick(trio.current_time() - due_s)

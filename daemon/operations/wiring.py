@@ -44,7 +44,7 @@ from daemon.state.rehearsal import is_real
 from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
 from proto.rules.levels import ACCESS_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 
 
 def membership(parts: Parts) -> Iterator[Feature]:
@@ -61,12 +61,12 @@ def membership(parts: Parts) -> Iterator[Feature]:
 
     yield Feature(
         vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
-        side_loops={
+        background_loops={
             "certificate renewal": parts.renewal.run,
             "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
         },
         followers=[link.forwarder.leader_heard, parts.promotion.changed],
-        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.paths)],
+        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.peer_addresses)],
     )
     if voter is not None:
         yield Feature(
@@ -80,7 +80,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
         return
 
     def reached(node: objects.Node) -> str:
-        return parts.paths.address_of(node.meta.id, node.address)
+        return parts.peer_addresses.address_of(node.meta.id, node.address)
 
     def place() -> LeaderEndpoint | None:
         # A learner hears from consensus only when there are new entries, so its session must say who leads.
@@ -88,7 +88,9 @@ def joining(parts: Parts) -> Iterator[Feature]:
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None
-        return LeaderEndpoint(node.meta.id, reached(node), node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
+        return LeaderEndpoint(
+            node.meta.id, reached(node), node.join_port, feature_level_of(voter.store) >= ACCESS_LEVEL
+        )
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(
@@ -116,7 +118,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
                 await voter.store.changed(voter.store.revision)
             await announce(parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port)
 
-        yield Feature(side_loops={"mDNS announcement": announce_unless_rehearsal})
+        yield Feature(background_loops={"mDNS announcement": announce_unless_rehearsal})
 
 
 def rotation(parts: Parts) -> Iterator[Feature]:
@@ -130,7 +132,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
     sockets, port = parts.machine.sockets, parts.config.join.port
     catching_up = CatchUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
-        side_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
+        background_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
         followers=[follower.changed],
         host_handlers=[follower],
     )
@@ -138,7 +140,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
         voter = own.context
         driver = RotationController(voter)
         yield Feature(
-            side_loops={"cluster key": partial(follower.follow_key, voter.store)},
+            background_loops={"cluster key": partial(follower.follow_key, voter.store)},
             leader_loops=lambda _: [driver.loop()],
             control_handlers=[ControlRotation(driver)],
             exchanges={
@@ -161,7 +163,7 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
     steps = MaintenanceAgent(parts.machine.programs(), verified, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
-        side_loops={"pending updates": steps.run},
+        background_loops={"pending updates": steps.run},
         host_handlers=[MaintenanceApi(parts.link.leader, steps)],
     )
     if (voter := parts.voter) is not None:
@@ -179,7 +181,7 @@ def chaos(parts: Parts) -> Iterator[Feature]:
 def backups(parts: Parts) -> Iterator[Feature]:
     if (own := parts.voter_parts) is not None:
         yield Feature(
-            side_loops={"scheduled backups": own.backups.run},
+            background_loops={"scheduled backups": own.backups.run},
             control_handlers=[ControlBackup(parts.file_archives)],
         )
 
@@ -190,7 +192,7 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks)
     restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have)
     own = BackupAgent(parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository)
-    yield Feature(side_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
+    yield Feature(background_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
     if (voter := parts.voter) is not None:
         state = StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
         controller = BackupController(voter, repository, state)

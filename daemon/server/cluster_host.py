@@ -32,7 +32,7 @@ from daemon.server.assembly.parts import Parts
 from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
 from proto.process import clock
-from proto.process.side_loops import keep_running
+from proto.process.background_loops import keep_running
 from proto.store_pb2 import Transaction
 from raft.settings import Peer
 
@@ -60,7 +60,7 @@ class ClusterHost:
         self._tls = NodeTls(identity)
         self._view = HostView()
         roster = load_roster(identity.folder, identity.cluster_id)
-        self._paths = PeerAddresses(identity.cluster_id, identity.node_id, self._view, roster)
+        self._peer_addresses = PeerAddresses(identity.cluster_id, identity.node_id, self._view, roster)
         self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
@@ -73,8 +73,8 @@ class ClusterHost:
         identity = self._identity
         async with trio.open_nursery() as nursery:
             peers = self._machine.peers(self._tls)
-            peers.address_of = self._paths.address_of
-            tunnel = TunnelAgent(identity, self._paths, self._machine.site_tunnel)
+            peers.address_of = self._peer_addresses.address_of
+            tunnel = TunnelAgent(identity, self._peer_addresses, self._machine.site_tunnel)
             await nursery.start(tunnel.run)
             voter = await self._start_member(nursery, peers, first) if identity.membership.voter else None
             if first is not None:
@@ -110,7 +110,7 @@ class ClusterHost:
             if node.node_id != identity.node_id
         ]
         settings = raft_settings(config, identity, first is not None, self._directory.own_address())
-        settings = replace(settings, address_of=self._paths.address_of)
+        settings = replace(settings, address_of=self._peer_addresses.address_of)
         await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
         member = self._machine.consensus(settings, known, self._tls)
         await nursery.start(member.run)
@@ -126,7 +126,7 @@ class ClusterHost:
             config.timing,
             self._machine.sockets,
             partial(check_seals, identity),
-            self._paths.address_of,
+            self._peer_addresses.address_of,
         )
         return VoterContext(config, identity, member, leadership, peers, partial(self._directory.leader_of, member))
 
@@ -147,5 +147,5 @@ async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature
             await nursery.start(start)
         for loop in feature.vital_loops:
             nursery.start_soon(loop)
-        for name, loop in feature.side_loops.items():
+        for name, loop in feature.background_loops.items():
             nursery.start_soon(keep_running, name, loop)

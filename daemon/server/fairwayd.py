@@ -33,8 +33,8 @@ from daemon.server.machine import Machine
 from daemon.server.shutdown import announce_shutdown
 from proto import objects_pb2 as objects
 from proto.process import clock, durable
+from proto.process.background_loops import keep_running
 from proto.process.grpc_trio import Portal
-from proto.process.side_loops import keep_running
 from proto.rules.callers import Runs
 from proto.store_pb2 import Transaction
 

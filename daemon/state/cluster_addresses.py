@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from daemon.node.host.conditions import PROXY
 from daemon.state import constraints
-from daemon.state.leases import FLOATING_PREFIX, lease_id
+from daemon.state.allocator import FLOATING_PREFIX, lease_id
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.addresses import is_in, pools_of

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
-from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.allocator import FLOATING_PREFIX
 from proto import objects_pb2 as objects
 from proto.rules.addresses import address_in, is_loopback, is_metadata, pools_of
 from raft.store import Store

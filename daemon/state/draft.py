@@ -16,7 +16,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 from google.protobuf.message import Message
 
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from daemon.state.pools import Pools
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.tasks import order_unix_ms, resumable
@@ -33,7 +33,7 @@ from spec.words import bytes_text
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-Keyed = tuple[tuple[str, str], objects.Task]  # a task's key in the draft, and the task
+KeyAndTask = tuple[tuple[str, str], objects.Task]  # a task's key in the draft, and the task
 
 CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
 ATOMIC_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
@@ -54,8 +54,8 @@ class Draft:
         self.new_id = new_id
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
-        self._stored: dict[tuple[str, int | None], list[Keyed]] = {}  # tasks by service and slot; None: all slots
-        self._created: dict[tuple[str, int | None], list[Keyed]] = {}  # the same
+        self._stored: dict[tuple[str, int | None], list[KeyAndTask]] = {}  # tasks by service and slot; None: all slots
+        self._created: dict[tuple[str, int | None], list[KeyAndTask]] = {}  # the same
         self._unmeasured: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
@@ -290,7 +290,7 @@ class Draft:
         self._bytes -= newest
         return self._bytes + newest
 
-    def _stored_tasks(self, service_id: str, slot: int | None) -> list[Keyed]:
+    def _stored_tasks(self, service_id: str, slot: int | None) -> list[KeyAndTask]:
         row = self._stored.get((service_id, slot))
         if row is None:
             table = self.store.table(objects.Task)

@@ -22,7 +22,7 @@ from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
 from proto.rules.levels import MONITORING_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.templates import TemplateError
 from spec.zones import is_kept
@@ -34,7 +34,7 @@ ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters get all endpoin
 def partial_by_default(store: Store) -> bool | None:
     """Returns whether workers get only the endpoints that they need. Returns None while no host may, since older
     builds treat an unknown address as unused, and ask any host to resolve names."""
-    if level_of(store) < MONITORING_LEVEL:
+    if feature_level_of(store) < MONITORING_LEVEL:
         return None
     if any(cluster.network.trusted_cidrs for cluster in store.table(objects.Cluster)):
         return False  # trusted clients may reach every service through any host

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.listeners import THE_KERNEL
-from daemon.state.leases import HostPort, host_port, port_text
+from daemon.state.allocator import HostPort, host_port, port_text
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.maintenance_pb2 import Maintenance
 from proto.rules.levels import MONITORING_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.view import unfiltered
 from runtime.errors import InvalidRequest
@@ -146,7 +146,7 @@ def next_images(service: objects.Service | None, task: objects.Task) -> list[str
 def is_fetching_images(store: Store, service: objects.Service, node_id: str) -> bool:
     """Returns whether a host is still fetching, from other hosts, an image for the service's next task there.
     Project files do not count: a worker gets them only once it has the task."""
-    if is_on_demand(level_of(store), len(store.table(objects.Node))):
+    if is_on_demand(feature_level_of(store), len(store.table(objects.Node))):
         tasks = (task for task in store.table(objects.Task).by("node", node_id) if task.service_id == service.meta.id)
         told = any(next_images(service, task) for task in tasks if not gone(task))
         if not told and not keeps_all_images(store.get(objects.Node, node_id)):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 
 from daemon.node.errors import Refused
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.exports import name_of
-from daemon.state.leases import LeasePool
 from daemon.state.rehearsal import is_rehearsal
 from net.model import GATEWAY_PORT
 from proto import objects_pb2 as objects

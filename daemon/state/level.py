@@ -6,14 +6,14 @@ from collections.abc import Iterable
 
 from daemon.node.errors import Kind, Refused
 from proto.objects_pb2 import BuildFeature, Node
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.words import names_text
 
 
 def require_level(store: Store, needed: int, what: str) -> None:
     """Raises Refused if the cluster's feature level is below `needed`. `what` names the feature, in the plural."""
-    if (level := level_of(store)) < needed:
+    if (level := feature_level_of(store)) < needed:
         raise Refused(
             f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "
             "run an older build (`fairway node ls -o wide` shows them)",

@@ -13,7 +13,7 @@ from typing import Protocol
 from google.protobuf.message import Message
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.leases import (
+from daemon.state.allocator import (
     HostPort,
     LeasePool,
     PortLease,

@@ -14,7 +14,7 @@ from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
 from daemon.state.templates import labels_for_templates
 from proto import objects_pb2 as objects
 from proto.rules.levels import ISOLATION_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.revisions import SHARED, SharedRevision, share
 
 ID_CHARACTERS = 26
@@ -26,7 +26,7 @@ _BUILT: WeakKeyDictionary[Draft, dict[Hashable, tuple[objects.TaskRevision, Shar
 def set_spec(draft: Draft, task: objects.Task, service: objects.Service, like: objects.Task | None) -> None:
     """Gives a new task the spec that its service has now, or that of `like`."""
     source = service.spec if like is None else spec_of(like)
-    if level_of(draft.store) < ISOLATION_LEVEL:
+    if feature_level_of(draft.store) < ISOLATION_LEVEL:
         spec = spec_of(task)
         _copy_for_tasks(source, spec)
         if like is None and has_own_volumes(spec):

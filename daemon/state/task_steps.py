@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
+from daemon.state.allocator import leases_held_by
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.state.services import zone_of_slot
 from daemon.state.task_revisions import set_spec
 from daemon.state.task_spec import spec_of

@@ -26,7 +26,7 @@ from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
 from net.dns.responses import Response
 from net.dns.upstream_health import ServerHealth
 from net.model import Counters
-from proto.process import beat
+from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
@@ -202,7 +202,7 @@ class Upstream:
 
     async def _follow_host(self) -> None:
         while not self._fixed:
-            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else beat.IDLE_INTERVAL_S)
+            await ticker.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else ticker.IDLE_INTERVAL_S)
             self._in_use = False
             text = await trio.to_thread.run_sync(read_resolv_conf, self._file)
             self._servers = nameservers(text)

@@ -13,8 +13,8 @@ from net.dns.tcp import CONNECTIONS_MAX, TcpService
 from net.dns.udp import UdpService
 from net.dns_ports import DNS_PORT
 from net.model import Counters
+from proto.process.background_loops import innermost
 from proto.process.backoff import Backoff
-from proto.process.side_loops import innermost
 
 log = logging.getLogger(__name__)
 

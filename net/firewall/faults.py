@@ -24,7 +24,7 @@ from net.desired_changes import DesiredIndex
 from net.errors import KernelRefused
 from net.firewall.policy import matches
 from net.firewall.rules import RulesetPlan
-from net.keyed import Keyed
+from net.keyed import KeyedCollection
 from net.model import DesiredNetwork, Frontend, LocalTask, NetworkInfo
 from net.nftables.ruleset import Ruleset
 from net.policy import EGRESS, INGRESS, Policy, PolicyRule
@@ -112,8 +112,8 @@ def _with_keys(desired: DesiredNetwork) -> DesiredNetwork:
     return replace(desired, frontends=frontends, networks=networks)
 
 
-def _keyed(values: Collection[T], key: Callable[[T], str]) -> Keyed[T]:
-    return values if isinstance(values, Keyed) else Keyed(key).updated(values)
+def _keyed(values: Collection[T], key: Callable[[T], str]) -> KeyedCollection[T]:
+    return values if isinstance(values, KeyedCollection) else KeyedCollection(key).updated(values)
 
 
 def _owners(desired: DesiredNetwork, ids: Collection[str]) -> list[Owner]:

@@ -57,12 +57,12 @@ class Overlay:
 _NO_PATH_MTUS: Mapping[str, int] = MappingProxyType({})
 
 
-class Keyed(Protocol):
+class HasKey(Protocol):
     @property
     def key(self) -> tuple[int, str]: ...
 
 
-K = TypeVar("K", bound=Keyed)
+K = TypeVar("K", bound=HasKey)
 
 
 class _Family(NamedTuple):

@@ -39,7 +39,7 @@ class DesiredTunnel:
     private_key: bytes
     address: str  # of this host, inside
     underlay_address: str  # of this host, on its interface
-    peers: Collection[SitePeer]  # `Keyed` by PEER_KEY, so that one change among thousands costs little
+    peers: Collection[SitePeer]  # `KeyedCollection` by PEER_KEY, so that one change among thousands costs little
     complete: bool = True  # else the device keeps peers that are not listed, with their sessions and endpoints
 
 

@@ -28,7 +28,7 @@ from net.probes.mtu_plan import (
     sections,
 )
 from net.probes.plan import ring
-from proto.process import beat
+from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
@@ -54,14 +54,14 @@ class PathMtu:
         number, due = 0, 0.0
         seen: object = None
         while True:
-            await beat.sleep(ROUND_SECONDS)
+            await ticker.sleep(ROUND_SECONDS)
             if (sizes := self._sizes()) is None:
                 continue
             desired = sizes[0]
             paths = (desired.config, desired.hosts, *sizes[1:])
             all_in_one = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
             if paths != seen or self.reduced or self._unanswered or not all_in_one or trio.current_time() >= due:
-                seen, due, self._unanswered = paths, beat.due(beat.IDLE_INTERVAL_S), False
+                seen, due, self._unanswered = paths, ticker.due(ticker.IDLE_INTERVAL_S), False
                 await self.round(number, *sizes)
                 number += 1
 
@@ -119,7 +119,7 @@ class PathMtu:
     ) -> float | None:
         """Seconds until the first of several copies was answered: a lost packet is not a swallowed one."""
         found: list[float] = []
-        if host.far:  # the probe travels inside of the tunnel between sites
+        if host.in_other_site:  # the probe travels inside of the tunnel between sites
             packet_bytes -= wireguard_bytes(host.address)
 
         async def one() -> None:

@@ -1,1 +1,1 @@
-"""What all parts of a process share: the event loop with gRPC, the beat of loops, the umask."""
+"""What all parts of a process share: the event loop with gRPC, the ticker of loops, the umask."""

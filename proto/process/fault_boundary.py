@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from itertools import groupby
 from typing import Generic, NamedTuple, TypeVar, TypeVarTuple
 
-from proto.process.side_loops import innermost, kind_and_place
+from proto.process.background_loops import innermost, kind_and_place
 
 logger = logging.getLogger(__name__)
 

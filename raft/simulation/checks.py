@@ -6,7 +6,7 @@ from google.protobuf.message import DecodeError
 
 from proto import objects_pb2 as objects
 from proto.store_pb2 import Transaction, TransactionResult
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.driver import Driver, Turn
 from raft.entry import TRANSACTION
 from raft.messages import Vote
@@ -85,7 +85,7 @@ class Checks:
         if index < member.applied_seen:
             raise Violation(f"{member.name} went back from applied entry {member.applied_seen} to {index}")
         member.applied_seen = index
-        if (used := level_of(driver.store)) > member.settings.feature_level:
+        if (used := feature_level_of(driver.store)) > member.settings.feature_level:
             raise Violation(f"{member.name} goes on at feature level {used} with a build that does not know it")
         self._replay()
         wanted = self._digests.get(index)

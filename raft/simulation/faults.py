@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from proto import objects_pb2 as objects
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.driver import Driver
 from raft.entry import transaction_command
 from raft.errors import MemberFault
@@ -272,7 +272,9 @@ class Faults:
     def _use_newer_level(self, times: int) -> None:
         """The cluster's level is raised though some members do not know it, and asked for again until it is."""
         leader = self._cluster.leader()
-        if self._over or (leader is not None and leader.driver is not None and level_of(leader.driver.store) > 1):
+        if self._over or (
+            leader is not None and leader.driver is not None and feature_level_of(leader.driver.store) > 1
+        ):
             return
         if leader is not None:
             cluster = objects.Cluster(meta=objects.Meta(id="cluster", name="cluster"), feature_level=NEWER_LEVEL)

@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from grpc import aio
 
 from proto import containerd_pb2 as api
-from proto.process import beat
+from proto.process import ticker
 from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
 from proto.process.signals import Signal
@@ -294,8 +294,8 @@ class Connection:
                 await self._until_doubt()
 
     async def _until_doubt(self) -> None:
-        """Until the next calm beat, or until a call is slow."""
-        with trio.move_on_at(beat.due(beat.IDLE_INTERVAL_S)):
+        """Waits until the next idle tick, or until a call is slow."""
+        with trio.move_on_at(ticker.due(ticker.IDLE_INTERVAL_S)):
             while True:
                 if not self._under_way:
                     await self._calling.park()

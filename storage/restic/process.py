@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import trio
 
 from proto.data_backups_pb2 import BackupAccess
-from proto.process.side_loops import innermost
+from proto.process.background_loops import innermost
 from spec.volumes.backups import secrets_of
 from storage.errors import StorageFailure
 

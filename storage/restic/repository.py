@@ -16,8 +16,8 @@ import trio
 
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
 from proto.process import clock
+from proto.process.background_loops import innermost
 from proto.process.folders import is_full
-from proto.process.side_loops import innermost
 from spec.volumes.backups import is_folder, literal_pattern
 from storage.birth_time import birth_time_ns
 from storage.errors import NoSpace

@@ -12,7 +12,7 @@ from net import check_loop
 from net.check_loop import CHECK_EVERY_SECONDS, CHECK_SECONDS_MAX, CheckLoop
 from net.errors import NetworkError
 from net.model import Counters
-from proto.process.beat import IDLE_INTERVAL_S
+from proto.process.ticker import IDLE_INTERVAL_S
 
 
 def refuse(*_: object) -> None:

@@ -13,7 +13,7 @@ from net import addresses
 from net.desired_changes import DesiredIndex
 from net.firewall.host_sets import dns_peers
 from net.firewall.rules import RulesetPlan, group_name
-from net.keyed import Keyed
+from net.keyed import KeyedCollection
 from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
 from net.netlink.routes import Neighbour, pack_address
 from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
@@ -166,7 +166,7 @@ def test_one_change_among_ten_thousand_endpoints_is_small_and_cheap() -> None:
         for b in range(10)
     )
     plan, index = RulesetPlan("fwx0", "fwt*"), DesiredIndex()
-    keyed = Keyed[Endpoint](ENDPOINT_KEY).updated(endpoints)
+    keyed = KeyedCollection[Endpoint](ENDPOINT_KEY).updated(endpoints)
     desired = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, frontends, keyed, networks, TASKS)
     advance(plan, index, desired)
     for number in range(5):

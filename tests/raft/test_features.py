@@ -12,7 +12,7 @@ from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft import snapshot as snapshots
 from raft.backup import backup_of, read_backup
-from raft.cluster_level import level_of, raises_to, too_early
+from raft.cluster_level import feature_level_of, raises_to, too_early
 from raft.database import FILE_NAME, open_database
 from raft.driver import Driver
 from raft.entry import transaction_command
@@ -73,12 +73,12 @@ def test_a_member_stops_before_a_command_of_a_later_level(tmp_path: Path) -> Non
     later.feature_level = NEWER
     with pytest.raises(LevelUnknown, match=WORDS):
         member.write(TransactionBuilder().update(later))
-    assert (member.driver.store.revision, level_of(member.driver.store)) == (revision, FEATURE_LEVEL)
+    assert (member.driver.store.revision, feature_level_of(member.driver.store)) == (revision, FEATURE_LEVEL)
     member.power_cut()
     with pytest.raises(LevelUnknown, match=WORDS):  # also the daemon that starts again
         Member(tmp_path, FEATURE_LEVEL)
     newer = Member(tmp_path, NEWER)  # and the upgraded one goes on with the same log
-    assert level_of(newer.driver.store) == NEWER
+    assert feature_level_of(newer.driver.store) == NEWER
     newer.power_cut()
 
 
@@ -121,7 +121,7 @@ def test_the_level_of_a_cluster_never_falls() -> None:
     result, changes = store.apply(TransactionBuilder().update(lower).build("r2", "test", 1), 2)
     assert (result.code, changes) == (TransactionResult.INVALID, [])
     assert "never falls" in result.message
-    assert level_of(store) == 2
+    assert feature_level_of(store) == 2
 
 
 def test_a_leader_proposes_nothing_that_the_cluster_is_not_ready_for() -> None:

@@ -40,7 +40,7 @@ def task_ids(cluster: Cluster) -> set[str]:
 
 
 def starve(cluster: Cluster, host: Host, seconds: int) -> None:
-    """Its event loop runs for a moment in each second, half a second after the beat."""
+    """Its event loop runs for a moment in each second, half a second after the tick."""
     for second in range(seconds):
         delay_s = second + (0.55 - host.process.context.run(trio.current_time)) % 1
         cluster.simulation.later(delay_s, lambda: host.stall_daemon(0.95))

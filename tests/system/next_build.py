@@ -46,7 +46,7 @@ _EDITS = {
     ],
     "daemon/leader/feature_level/controller.py": [
         ("    if not may_rise", "    await _give_notice(writer)\n    if not may_rise"),
-        ("    return level_of(store) < FEATURE_LEVEL", "    return True"),
+        ("    return feature_level_of(store) < FEATURE_LEVEL", "    return True"),
         (
             "async def raise_feature_level",
             "async def _give_notice(writer: Writer) -> None:\n"

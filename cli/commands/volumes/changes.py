@@ -11,7 +11,7 @@ from typing import Any
 from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
-from cli.connection import Cluster, connect, level_of
+from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -69,7 +69,7 @@ def create(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    if level_of(cluster, "remove volumes") < STORAGE_LEVEL:
+    if feature_level_of(cluster, "remove volumes") < STORAGE_LEVEL:
         return standalone.remove(options)
     for name in options.names:
         cluster.ask(f"remove volume {name}").ChangeVolume(

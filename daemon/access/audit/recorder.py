@@ -25,7 +25,7 @@ from proto.audit_pb2 import AuditRecord, StoreAuditRequest
 from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.rules.levels import ACCESS_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.audit import record_line
 
@@ -40,7 +40,7 @@ FULL_DISK_BYTES_MAX = 256 << 10  # of the state's reserve; the rest is for chang
 
 
 def is_recording(store: Store) -> bool:
-    return level_of(store) >= ACCESS_LEVEL
+    return feature_level_of(store) >= ACCESS_LEVEL
 
 
 def new_record(actor: str, action: str, origin: str, tenant: str = "") -> AuditRecord:

@@ -17,11 +17,11 @@ from daemon.access.tenants.target_grants import (
     usable_targets,
 )
 from daemon.node.errors import Kind, Refused
+from daemon.state.allocator import leases_held_by
 from daemon.state.backups import check_backup_quota, find_target
 from daemon.state.disk_use import check_written_quota
 from daemon.state.domains import check_app_domains
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.state.lookup import find_tenant
 from daemon.state.permissions import permissions_of
 from daemon.state.tenants import Strictness, tenant_of
@@ -34,7 +34,7 @@ from proto.http_pb2 import Certificate
 from proto.oidc_pb2 import OidcRule
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from proto.tenants_api_pb2 import RemoveTenantReply, SetTenantReply, SetTenantRequest, TenantView
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.schema import KINDS, Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
@@ -77,10 +77,10 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
     for field, amount in FIRST_QUOTA.items():
         if not after.quota.HasField(field):  # type: ignore[arg-type]
             setattr(after.quota, field, max(amount, getattr(used, field)))
-    if level_of(store) >= ISOLATION_LEVEL and not after.quota.HasField("store_bytes"):
+    if feature_level_of(store) >= ISOLATION_LEVEL and not after.quota.HasField("store_bytes"):
         after.quota.store_bytes = max(FIRST_STORE_BYTES, 2 * used.store_bytes)
     is_new = not any(Holdings(store, name).all(kind) for kind in (objects.Service, objects.Volume))
-    if level_of(store) >= ISOLATION_LEVEL and is_new and not after.quota.HasField("written_bytes"):
+    if feature_level_of(store) >= ISOLATION_LEVEL and is_new and not after.quota.HasField("written_bytes"):
         after.quota.written_bytes = FIRST_WRITTEN_BYTES  # nobody has measured what an adopted tenant needs
     _apply(request, after)
     memory_warnings = limit_memory(store, after, request.clear, has_services=used.services > 0)

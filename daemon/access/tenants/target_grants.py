@@ -14,7 +14,7 @@ from daemon.state.tenants import grant_hint, name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupTarget
 from proto.objects_pb2 import Tenant, Volume
 from proto.rules.levels import RECOVERY_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
@@ -34,7 +34,7 @@ def named_targets(store: Store, tenant: str) -> list[str]:
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
     """Grants the target to these tenants, in place. Its current users keep their access."""
-    everybody = [NOT_ISOLATED] if level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
+    everybody = [NOT_ISOLATED] if feature_level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
     target.tenants[:] = sorted({*(target.tenants or everybody), *tenants} - {NOBODY})
 
 

@@ -25,7 +25,7 @@ from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.peers import Peers
 from daemon.state.pending_reasons import ZONE_LABEL
 from proto.objects_pb2 import Endpoint, Node
-from proto.process import beat
+from proto.process import ticker
 from proto.process.grpc_trio import call
 from proto.process.sockets import Sockets
 from proto.zones_pb2 import ListReadyTasksReply, ListReadyTasksRequest
@@ -71,7 +71,7 @@ class EndpointMonitor:
         """Monitors until cancelled."""
         while True:
             heartbeat_s = self._contact.heartbeat_s
-            await beat.sleep(2 * heartbeat_s if self._contact.left_s > 2 * heartbeat_s else heartbeat_s)
+            await ticker.sleep(2 * heartbeat_s if self._contact.left_s > 2 * heartbeat_s else heartbeat_s)
             if not self._contact.alone or not self._has_sites():
                 continue
             logger.warning("no leader answers: this host asks its neighbours which tasks are ready")

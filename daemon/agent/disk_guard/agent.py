@@ -26,7 +26,7 @@ from daemon.state.disk_use import stop_reason, written_bytes, written_bytes_max
 from daemon.state.tenants import name_in_cluster
 from proto.disk_pb2 import DiskStop, WrittenBytes
 from proto.objects_pb2 import Task, TaskStatus
-from proto.process import beat
+from proto.process import ticker
 
 logger = logging.getLogger(__name__)
 
@@ -168,7 +168,7 @@ class DiskGuard:
         if any(system.is_measuring and pressure.is_tight(usage) for system, usage in usages.items()):
             return
         has_writers = any(owned.writers for owned in self._places.values())
-        poll_s_max = QUOTA_POLL_S if self._has_limits() else beat.IDLE_INTERVAL_S
+        poll_s_max = QUOTA_POLL_S if self._has_limits() else ticker.IDLE_INTERVAL_S
 
         async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
             def is_due(measured: DiskUsage) -> bool:
@@ -183,7 +183,7 @@ class DiskGuard:
         async with trio.open_nursery() as nursery:
             scope = nursery.cancel_scope
             if len(usages) < len(self._systems) or self._unlocated or not self._versions:
-                scope.deadline = trio.current_time() + (beat.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
+                scope.deadline = trio.current_time() + (ticker.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
             for system, usage in usages.items():
                 step, until_s = self._step(system)
                 scope.deadline = min(

@@ -24,7 +24,7 @@ from daemon.node.host.view import HostView
 from daemon.node.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
-from proto.process import beat, durable
+from proto.process import durable, ticker
 from proto.process.backoff import Backoff
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.runtime import Runtime
@@ -104,7 +104,7 @@ class GarbageCollector:
                 self._note_needed()
                 systems = await self._observer.file_systems()
                 full = any(each.used_percent >= self._settings.high_percent for each in systems)
-                steady = garbage_plan.stay_below(systems, self._settings.high_percent, beat.IDLE_INTERVAL_S)
+                steady = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
@@ -121,7 +121,7 @@ class GarbageCollector:
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
                 next_full_s = trio.current_time() + NO_PROGRESS_WAIT_S
-            await beat.sleep(beat.IDLE_INTERVAL_S if steady else POLL_INTERVAL_S)
+            await ticker.sleep(ticker.IDLE_INTERVAL_S if steady else POLL_INTERVAL_S)
 
     def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""

@@ -29,7 +29,7 @@ from daemon.state.images import extra_digests, is_on_demand, keeps_all_images, n
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer
-from proto.process import beat
+from proto.process import ticker
 from proto.process.backoff import Backoff
 from runtime.errors import RuntimeFailure, Unavailable
 from runtime.images.manifests import Blob
@@ -111,7 +111,7 @@ class ImageAgent:
                 logger.warning("images: %s", error)
                 complete = False
             backoff.record(succeeded=complete)
-            with trio.move_on_at(beat.due(POLL_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
+            with trio.move_on_at(ticker.due(POLL_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:

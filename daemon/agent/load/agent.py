@@ -15,7 +15,7 @@ from net.errors import NetworkError
 from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from runtime.cgroups import Groups
 from runtime.inside import usage
 
@@ -68,7 +68,7 @@ class LoadAgent:
                     self._scraping.add_values_to(load)
                 self._reports.loads(loads)
                 await self._wanted.wait()
-                sleep = trio.sleep if tasks else beat.sleep  # a rate is measured over a whole interval
+                sleep = trio.sleep if tasks else ticker.sleep  # a rate is measured over a whole interval
                 await sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
 
     async def _scrape(self) -> None:
@@ -80,7 +80,7 @@ class LoadAgent:
             )
             self._reports.faults(self._scraping.boundary.planner, self._scraping.boundary.faults)
             await self._wanted.wait()
-            await (trio.sleep if self._tasks() else beat.sleep)(INTERVAL_S_MIN)
+            await (trio.sleep if self._tasks() else ticker.sleep)(INTERVAL_S_MIN)
 
     def _services(self) -> dict[str, objects.Frontend]:
         return {

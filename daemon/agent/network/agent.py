@@ -16,9 +16,9 @@ from net.errors import NetworkError
 from net.firewall.faults import PLANNER as FIREWALL
 from net.network import Network
 from proto import objects_pb2 as objects
+from proto.process.background_loops import keep_running
 from proto.process.backoff import Backoff
 from proto.process.fault_boundary import RetrySchedule
-from proto.process.side_loops import keep_running
 
 logger = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from net.model import Encryption
 from net.network import Network
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
-from proto.process import beat
+from proto.process import ticker
 
 POLL_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
 
@@ -50,7 +50,7 @@ class EncryptionAgent:
         """Polls the WireGuard devices until cancelled, once the cluster has asked for any."""
         await self._wanted.wait()
         while True:
-            await beat.sleep(POLL_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S)
             self._poll()
 
     def _poll(self) -> None:

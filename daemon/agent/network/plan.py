@@ -17,7 +17,7 @@ from daemon.state.services import external_name
 from daemon.state.tasks import ended, gone
 from net import model
 from net.firewall.faults import PLANNER
-from net.keyed import Keyed
+from net.keyed import KeyedCollection
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem
 from proto.process.fault_boundary import FaultBoundary
@@ -32,10 +32,10 @@ class _ConvertedItems(Generic[T]):
     def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
         self._kind, self._make = kind, make
         self._made: dict[str, tuple[HostItem, T | None]] = {}  # by the item's key
-        self._values = Keyed(key)
+        self._values = KeyedCollection(key)
         self._position = 0
 
-    def of(self, view: HostView) -> Keyed[T]:
+    def of(self, view: HostView) -> KeyedCollection[T]:
         told = view.changed_since(self._position, self._kind)
         if told is None:
             told = list(dict(view.items_of(self._kind)) | self._made)
@@ -209,8 +209,8 @@ def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.
     if not node.network.block or not address:
         return None
     others = [each for each in map(_canonical_address, node.description.addresses) if each not in ("", address)]
-    far = own is not None and path_between(own, node, True) is not Path.DIRECT
-    if far:  # its private addresses may be those of other machines here
+    in_other_site = own is not None and path_between(own, node, True) is not Path.DIRECT
+    if in_other_site:  # its private addresses may be those of other machines here
         address, others = site_address(node), []
     elif own is not None and node.meta.id == own.meta.id:
         others.append(site_address(node))
@@ -228,7 +228,7 @@ def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.
         other_addresses=tuple(others),
         daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
         partial=partial,
-        far=far,
+        in_other_site=in_other_site,
         public_address=_canonical_address(node.public_address),
         serves_routes=serves_ingress(node),
         open_metrics_port=metrics.number if metrics.open_to_tasks else 0,

@@ -25,7 +25,7 @@ from daemon.node.rpc import heartbeats
 from daemon.node.rpc.errors import is_removal
 from daemon.node.rpc.peers import Peers
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
-from proto.process import beat
+from proto.process import ticker
 from proto.process.backoff import Backoff, delay_after
 from proto.process.grpc_trio import call
 
@@ -316,7 +316,7 @@ class LeaderConnection:
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
-        now_s, beat_s = trio.current_time(), beat.due(self._heartbeat_s)
+        now_s, beat_s = trio.current_time(), ticker.due(self._heartbeat_s)
         with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
             await session.committed.wait()
             session.shortened.deadline = beat_s

@@ -23,7 +23,7 @@ from daemon.node.host.facts import memory_bytes
 from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ExecStart
-from proto.process import beat
+from proto.process import ticker
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.model import BindMount, ContainerRequest, Joins
 from runtime.oci import apparmor
@@ -60,7 +60,7 @@ class DebugContainers:
                         await self.runtime.delete(container.id)
             except RuntimeFailure as error:
                 logger.warning("containers for debugging are not looked at: %s", error)
-            await beat.sleep(CLEAN_INTERVAL_S)
+            await ticker.sleep(CLEAN_INTERVAL_S)
 
     async def make(self, start: ExecStart, progress: Callable[[str], None]) -> str:
         """Creates a container, unstarted, and returns its id for a later `remove`. Raises Refused, RuntimeFailure."""

@@ -18,7 +18,7 @@ from daemon.node.host.system import System
 from daemon.node.host.view import HostView
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from runtime.cgroups import Groups
 from runtime.inside.usage import Counters, Traffic, read_counters
 
@@ -76,7 +76,7 @@ class UsageCollector:
                     listener(sample)
                 except Exception:  # the others still need their samples
                     logger.exception("a sample of this host's usage could not be processed")
-            await beat.sleep(INTERVAL_S)
+            await ticker.sleep(INTERVAL_S)
 
     async def read_now(self) -> UsageSample:
         """Returns the current counters, without rates or events. Concurrent callers share one reading."""

@@ -16,7 +16,7 @@ from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
 from daemon.agent.volumes.rehearsal_data import RehearsalData
 from daemon.agent.volumes.role import RETRY_S, VolumeHost
 from proto.objects_pb2 import Volume
-from proto.process import beat
+from proto.process import ticker
 from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
@@ -175,5 +175,5 @@ def _check_found(volume: Volume) -> None:
 
 
 async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
-    await beat.sleep(seconds)
+    await ticker.sleep(seconds)
     scope.cancel()

@@ -16,7 +16,7 @@ from daemon.node.host.conditions import pool_conditions
 from daemon.node.ids import new_id
 from daemon.node.process.systemd import detach_prefix
 from proto.objects_pb2 import Volume
-from proto.process import beat
+from proto.process import ticker
 from proto.storage_pb2 import HostStorage, Pool, UnusedData, VolumeFind
 from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
 from storage import pools
@@ -153,7 +153,7 @@ class Disks:
             self._report()
             self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
             quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
-            await beat.sleep(POLL_DEFAULT_S if quiet else POLL_INTERVAL_S)
+            await ticker.sleep(POLL_DEFAULT_S if quiet else POLL_INTERVAL_S)
 
     async def _poll(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")

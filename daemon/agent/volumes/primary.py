@@ -16,7 +16,7 @@ from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, is_lost, retained_copies
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
 from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
 from storage import volume_import
@@ -318,7 +318,7 @@ class Primary(Role):
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
             self.report.out_of_inodes = self.report.full and not space.lacks_bytes(status, self.volume.full)
-        return max(beat.due(MEASURE_S) - trio.current_time(), 0)
+        return max(ticker.due(MEASURE_S) - trio.current_time(), 0)
 
     async def _unmount_if_idle(self) -> float:
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""

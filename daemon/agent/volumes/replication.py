@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes.role import Role, format_error
 from daemon.node.rpc.relay import host_method, relay, with_first
-from proto.process.side_loops import innermost
+from proto.process.background_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from spec.volumes.storage import full_name
 from storage.errors import StorageFailure

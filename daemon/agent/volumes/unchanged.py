@@ -7,7 +7,7 @@ import logging
 from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
 from daemon.state.volumes import uses
-from proto.process import beat
+from proto.process import ticker
 from spec.zones import is_kept
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -28,4 +28,4 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)
             reports.volumes_unchanged([])
-        await beat.sleep(POLL_INTERVAL_S)
+        await ticker.sleep(POLL_INTERVAL_S)

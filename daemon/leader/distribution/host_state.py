@@ -17,11 +17,11 @@ from typing import cast
 from google.protobuf.message import Message
 
 from daemon.leader.planner_names import DISTRIBUTION
+from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.export_permission import has_export
 from daemon.state.images import IMAGES_LABEL, digests_of, next_images
 from daemon.state.imports import concerns_imports, region_items
-from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.site_rules import is_any_stretched
 from daemon.state.task_spec import with_spec

@@ -12,7 +12,7 @@ from daemon.leader.writer import Writer
 from proto.faults_pb2 import PlannerFault, ReportedFault
 from proto.process.fault_boundary import FaultBoundary
 from proto.rules.levels import ISOLATION_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 
 SETTLE_S = 15.0  # after an election, until hosts and planners have reported again
@@ -33,7 +33,7 @@ class FaultController:
 
     async def work(self) -> None:
         store, complete = self._writer.store, trio.current_time() >= self._settled_at_s
-        if (any(self._reported()) or len(store.table(PlannerFault))) and level_of(store) >= ISOLATION_LEVEL:
+        if (any(self._reported()) or len(store.table(PlannerFault))) and feature_level_of(store) >= ISOLATION_LEVEL:
             await self._writer.commit(lambda draft: plan_faults(draft, self.current(draft.store), complete=complete))
 
     def _reported(self) -> Iterator[Reported]:

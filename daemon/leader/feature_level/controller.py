@@ -7,7 +7,7 @@ import logging
 from daemon.leader.feature_level.plan import plan_level
 from daemon.leader.writer import Writer
 from proto.rules.levels import FEATURE_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.member import Member
 from raft.store import Store
 
@@ -15,14 +15,14 @@ logger = logging.getLogger(__name__)
 
 
 def may_rise(store: Store) -> bool:
-    return level_of(store) < FEATURE_LEVEL
+    return feature_level_of(store) < FEATURE_LEVEL
 
 
 async def raise_feature_level(member: Member, writer: Writer) -> None:
     """Checks once whether the level can rise, and raises it if so."""
     if not may_rise(writer.store):
         return
-    before = level_of(writer.store)
+    before = feature_level_of(writer.store)
     wanted = await writer.commit(lambda draft: plan_level(draft, member.status().voters, FEATURE_LEVEL))
-    if level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
+    if feature_level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
         logger.info("every host knows feature level %d: the cluster is at it now", wanted)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from daemon.leader.liveness.plan import host_is_up
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.features import level
 from raft.store import Store
 
@@ -19,7 +19,7 @@ def supported_level(description: objects.NodeDescription) -> int:
 
 def why_too_old(store: Store, name: str, stated_level: int, version: str) -> str:
     """Returns why a host's build is too old for this cluster, or an empty string if it is not."""
-    supported, needed = level(stated_level), level_of(store)
+    supported, needed = level(stated_level), feature_level_of(store)
     if supported >= needed:
         return ""
     return (
@@ -35,7 +35,7 @@ def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
     up, since one that is down may return with any build. Other hosts count while they are up; one that returns too
     old is told so, and runs without the cluster until it is upgraded.
     """
-    present = level_of(store)
+    present = feature_level_of(store)
     chosen = set(voters)
     nodes = store.table(objects.Node).by_id()
     if not chosen or not all(
@@ -52,7 +52,7 @@ def plan_level(draft: Draft, voters: Iterable[str], leader_level: int) -> int:
     """Raises the cluster to the next level if that is higher, and returns that level."""
     store, voter_ids = draft.store, set(voters)
     wanted = next_level(store, voter_ids, leader_level)
-    if wanted > level_of(store):
+    if wanted > feature_level_of(store):
         for cluster in store.table(objects.Cluster):
             raised = draft.edit(cluster)
             raised.feature_level = wanted

@@ -12,7 +12,7 @@ import trio
 
 from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import ticker
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 from raft.store import Change, ChangeBatch, Store
 
@@ -86,7 +86,7 @@ class Orchestrator:
                 return 0.0
             self._poll_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         if trio.current_time() >= self._sweep_at_s:
-            self._sweep_at_s = beat.due(SLICE_EVERY_S)
+            self._sweep_at_s = ticker.due(SLICE_EVERY_S)
             if missed := sweep.step(self._now_unix_ms()):
                 logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
                 self._poll_at_s = 0.0

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from copy import deepcopy
 
+from daemon.state.allocator import leases_held_by
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.state.tasks import ENDED_STATES, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport

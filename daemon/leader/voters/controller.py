@@ -18,8 +18,8 @@ from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
 from daemon.node.known_peers import peer_of, voter_peers
 from proto import objects_pb2 as objects
-from proto.process import beat
-from raft.cluster_level import level_of
+from proto.process import ticker
+from raft.cluster_level import feature_level_of
 from raft.member import Member
 from raft.requests import CATCH_UP_ENTRIES, CATCH_UP_MS_MAX
 from raft.settings import Peer
@@ -74,13 +74,15 @@ class VoterController:
             self._report_stalled(nodes)
         in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
         ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
-        return beat.until_idle_beat_s() if step is None and in_touch and ready and not self._learners else None
+        return ticker.until_idle_tick_s() if step is None and in_touch and ready and not self._learners else None
 
     def _plan(self, stalled: Container[str] = ()) -> VoterStep | None:
         store, status = self._writer.store, self._member.status()
         nodes, leader_id = voter_nodes(store, status.voters), status.leader_id or ""
         now_unix_ms = self._now_unix_ms()
-        return plan_voters(nodes, status.voters, leader_id, now_unix_ms, self._replace_ms, level_of(store), stalled)
+        return plan_voters(
+            nodes, status.voters, leader_id, now_unix_ms, self._replace_ms, feature_level_of(store), stalled
+        )
 
     def _report_stalled(self, nodes: list[objects.Node]) -> None:
         """Raises Refused, so that `doctor` names a host whose vote the cluster needs and cannot get."""

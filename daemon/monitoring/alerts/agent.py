@@ -22,7 +22,7 @@ from daemon.monitoring.doctor.host_context import HostContext
 from daemon.network.ingress.traffic import failing_text
 from net.proxy.model import full_name
 from proto.alerts_pb2 import Symptom, Symptoms
-from proto.process import beat
+from proto.process import ticker
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.alerts import DNS_FAILING, OOM_KILL, ROUTE_FAILING
 from spec.words import advice_in
@@ -56,7 +56,7 @@ class AlertAgent:
         """Polls, until cancelled, for the facts that take I/O and are in no sample."""
         system, network = self._subject.system, self._subject.network
         while True:
-            await beat.sleep(POLL_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S)
             self._polled = {
                 **table_facts(await trio.to_thread.run_sync(partial(system.usage, disks=False))),
                 "local_dns_ok": await network.local_dns_answers(),

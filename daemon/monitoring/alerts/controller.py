@@ -24,9 +24,9 @@ from daemon.state.draft import preview
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence
 from proto.host_pb2 import LogChunk, ReadLogRequest
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.rules.levels import MONITORING_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 
 BUSY_S = 5.0  # between rounds while there is a problem
 SETTLE_S = 8.0  # after an election, until hosts have reported and the store is current
@@ -61,11 +61,11 @@ class AlertController:
         self._durations = Durations()
 
     def loop(self) -> Loop:
-        return Loop("alerts", beat.IDLE_INTERVAL_S, self.work, boundary=self._tracker.boundary)
+        return Loop("alerts", ticker.IDLE_INTERVAL_S, self.work, boundary=self._tracker.boundary)
 
     async def work(self) -> float | None:
         store = self._store
-        if clock.monotonic_s() < self._began_s + SETTLE_S or level_of(store) < MONITORING_LEVEL:
+        if clock.monotonic_s() < self._began_s + SETTLE_S or feature_level_of(store) < MONITORING_LEVEL:
             return None
         health = await self._tracker.current(reused_s=0)
         problems = {key: each for key, each in health.problems.items() if each.may_alert}
@@ -81,7 +81,7 @@ class AlertController:
             await self._read_logs([each.after for each in changes if _needs_logs(each.before, each.after)], logs)
             await self._leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
-        return beat.due(BUSY_S) - trio.current_time() if busy else None
+        return ticker.due(BUSY_S) - trio.current_time() if busy else None
 
     async def _read_logs(self, alerts: Sequence[Any], logs: dict[str, Sequence[str]]) -> None:
         """Fetches the last log lines of the alerts' tasks into `logs`. Late lines are omitted: alerts must not wait."""

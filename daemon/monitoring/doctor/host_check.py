@@ -20,7 +20,7 @@ from net.network import Network
 from net.probes.plan import SMALL_PACKET_BYTES
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.objects_pb2 import NodeCondition
-from proto.process import clock, damaged, side_loops
+from proto.process import background_loops, clock, damaged
 
 ROUND_TRIPS = 3
 MEASURING_S_MAX = 1.0
@@ -123,15 +123,19 @@ class HostCheck:
 def _site_findings(context: HostContext | None) -> Iterator[Finding]:
     if context is None or context.tunnel is None or context.config is None:
         return
-    config, paths = context.config, context.tunnel.paths
-    yield from configured_findings(config.host.public_address, paths.own or context.view.node(paths.node_id))
-    if paths.sites is not None and (own := paths.own) is not None:
+    config, peer_addresses = context.config, context.tunnel.peer_addresses
+    yield from configured_findings(
+        config.host.public_address, peer_addresses.own or context.view.node(peer_addresses.node_id)
+    )
+    if peer_addresses.sites is not None and (own := peer_addresses.own) is not None:
         listening = {"api": config.api.listen_address}
         if context.member is not None:
             listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
-        sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in paths.nodes}
-        relay, problem = paths.nodes.get(paths.sites.relay_node_id), context.tunnel.problem
-        yield from site_findings(SiteFacts(own, paths.nodes, relay, sizes, problem, context.connected(), listening))
+        sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in peer_addresses.nodes}
+        relay, problem = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id), context.tunnel.problem
+        yield from site_findings(
+            SiteFacts(own, peer_addresses.nodes, relay, sizes, problem, context.connected(), listening)
+        )
 
 
 def alert_facts(context: HostContext) -> dict[str, Any]:
@@ -142,7 +146,7 @@ def alert_facts(context: HostContext) -> dict[str, Any]:
         "backup_problem": context.backups.current_problem() if context.backups is not None else "",
         "network_error": context.network_agent.error,
         "loops_failing": _loops_failing(context.leadership),
-        "side_loops_failing": side_loops.failing(),
+        "background_loops_failing": background_loops.failing(),
         **_consensus_facts(context),
     }
 

@@ -14,7 +14,7 @@ from net.model import DesiredNetwork, Host
 from net.network import Network
 from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, SMALL_PACKET_BYTES, PathState, ring, sample
 from proto import objects_pb2 as objects
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
@@ -70,7 +70,7 @@ class Prober:
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
             steady = small and not any(state.suspicious for state in self._states.values())
-            await beat.sleep(self._period_s * (IDLE_INTERVAL_FACTOR if steady else 1))
+            await ticker.sleep(self._period_s * (IDLE_INTERVAL_FACTOR if steady else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
         """Returns a condition for each path that now fails or loses packets."""
@@ -94,7 +94,7 @@ class Prober:
 
     def _message(self, host: Host, kind: str) -> str:
         address = host.address if kind in (UNDERLAY, LOSSES[UNDERLAY]) else host.tunnel_address
-        if host.far and address == host.address:
+        if host.in_other_site and address == host.address:
             address += f" in the tunnel between sites (UDP port {SITE_PORT})"
         return _PROBLEMS[kind].format(name=host.name, address=address, size=self._network.mtu_bytes_to(host.node_id))
 

@@ -18,7 +18,7 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.tls import NodeTls
 from daemon.node.join_port.limits import Connection, Connections, JoinPortLimits
 from daemon.node.metrics import Visible
-from proto.process import beat
+from proto.process import ticker
 from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
@@ -76,7 +76,7 @@ class MetricsServer:
                 if not told:
                     logger.warning("cannot serve metrics on %s port %d: %s; see [metrics] port", address, port, error)
                 told = True
-            await beat.sleep(BIND_AGAIN_S)
+            await ticker.sleep(BIND_AGAIN_S)
 
     async def _connection(self, stream: trio.SocketStream) -> None:
         async with stream:

@@ -30,7 +30,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft, preview
 from proto.accounts_pb2 import Account
 from proto.control_pb2_grpc import ControlStub
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.process.grpc_trio import call
 from proto.regions_api_pb2 import ExchangeReportsReply, ExchangeReportsRequest
 from proto.regions_pb2 import Region, RegionReport, RegionTickets
@@ -147,7 +147,7 @@ class RegionController:
             while (region := store.get(Region, region_id)) is not None:
                 with contextlib.suppress(Refused):  # by this cluster's writer; the next round tries again
                     region = await self._round(region, peer)
-                await beat.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
+                await ticker.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
         finally:
             self._peers.pop(region_id, None)
 

@@ -27,7 +27,7 @@ from proto.control_pb2_grpc import ControlStub
 from proto.formats import tickets
 from proto.formats.authorities import bundle_of, fingerprints, issuer_among
 from proto.host_pb2 import JoinGreeting, JoinRequest
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.process.grpc_trio import call
 from proto.process.sockets import Sockets
 from proto.regions_pb2 import Region, RegionTickets
@@ -140,7 +140,7 @@ class Links:
                 if not self._open:
                     self._opened = trio.Event()
                     await self._opened.wait()
-                await beat.sleep(SWEEP_S)
+                await ticker.sleep(SWEEP_S)
                 for link in list(filter(self._should_close, self._open)):
                     await self._close(link)
         finally:

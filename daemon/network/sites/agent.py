@@ -16,11 +16,11 @@ from daemon.network.sites.roster import save_roster
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.site_key import private_site_key
 from net.errors import NetworkError
-from net.keyed import Follower, Keyed
+from net.keyed import Follower, KeyedCollection
 from net.overlay.site_tunnel import PEER_KEY, DesiredTunnel, SitePeer, SiteTunnel
 from proto import objects_pb2 as objects
 from proto.paths_pb2 import SiteRoster
-from proto.process import beat
+from proto.process import ticker
 from proto.rules.paths import Path, site_address, zone_of
 
 logger = logging.getLogger(__name__)
@@ -37,16 +37,18 @@ async def _nothing(_node_ids: Collection[str]) -> None:
 class TunnelAgent:
     """Reconciles the tunnel, and calls `rerouted` with the ids of hosts that are now reached at another address."""
 
-    def __init__(self, identity: Identity, paths: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]) -> None:
+    def __init__(
+        self, identity: Identity, peer_addresses: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]
+    ) -> None:
         self.problem = ""  # error message: why this host reaches no other site
         self.rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
         self._identity = identity
-        self.paths = paths
+        self.peer_addresses = peer_addresses
         self._open_tunnel = open_tunnel
         self._tunnel: SiteTunnel | None = None
         self._nodes = Follower(node_key)
         self._basis: object = None  # the inputs of the last plan, other than the nodes
-        self._peers: Keyed[SitePeer] = Keyed(PEER_KEY)
+        self._peers: KeyedCollection[SitePeer] = KeyedCollection(PEER_KEY)
         self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by tunnel address: deadline and peer
         self._tunnelled: set[str] = set()
         self._saved: SiteRoster | None = None
@@ -56,13 +58,13 @@ class TunnelAgent:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Reconciles until cancelled; the device stays. Signals started once cross-site traffic cannot leak."""
         try:
-            changed = self.paths.changed.next
+            changed = self.peer_addresses.changed.next
             await self._reconcile()
             task_status.started()
             while True:
                 with trio.move_on_at(self._check_at_s if self._tunnel is not None else math.inf):
                     await changed.wait()
-                changed = self.paths.changed.next
+                changed = self.peer_addresses.changed.next
                 if rerouted := await self._reconcile():
                     await self.rerouted(rerouted)
         finally:
@@ -87,15 +89,16 @@ class TunnelAgent:
 
     async def _reconcile(self) -> set[str]:
         async with self._busy:
-            own, sites = self.paths.own, self.paths.sites
+            own, sites = self.peer_addresses.own, self.peer_addresses.sites
             if sites is None and self._basis is None:
                 return set()
             if sites is None:
-                rerouted, self._tunnelled, self._basis, self._peers = self._tunnelled, set(), None, Keyed(PEER_KEY)
+                rerouted, self._tunnelled = self._tunnelled, set()
+                self._basis, self._peers = None, KeyedCollection(PEER_KEY)
                 self._nodes, self._leaving = Follower(node_key), {}
                 await self._remove()
             elif own is None:  # it was removed: until its tasks have stopped, nothing of theirs may leave in the clear
-                rerouted, self._check_at_s = set(), beat.due(CHECK_S)
+                rerouted, self._check_at_s = set(), ticker.due(CHECK_S)
             else:
                 rerouted = self._plan(own, sites.relay_node_id)
                 await self._apply(own)
@@ -105,21 +108,25 @@ class TunnelAgent:
     def _plan(self, own: objects.Node, relay_id: str) -> set[str]:
         """Returns the hosts whose path has changed between direct and the tunnel."""
         basis, now_s = (zone_of(own), bool(own.public_address), relay_id), trio.current_time()
-        pairs = self._nodes.advance(self.paths.nodes)
+        pairs = self._nodes.advance(self.peer_addresses.nodes)
         if anew := basis != self._basis:
             pairs = [
                 *((before, None) for before, after in pairs if after is None),
-                *((None, e) for e in self.paths.nodes),
+                *((None, e) for e in self.peer_addresses.nodes),
             ]
         self._basis = basis
         rerouted, put, removed = set(), [], []
         for before, after in pairs:
             node = after or before
             assert node is not None
-            far = after is not None and self.paths.path_to(after) is not Path.DIRECT
-            if far != (node.meta.id in self._tunnelled) and after is not None and (anew or before is not None):
+            in_other_site = after is not None and self.peer_addresses.path_to(after) is not Path.DIRECT
+            if (
+                in_other_site != (node.meta.id in self._tunnelled)
+                and after is not None
+                and (anew or before is not None)
+            ):
                 rerouted.add(node.meta.id)
-            (self._tunnelled.add if far else self._tunnelled.discard)(node.meta.id)
+            (self._tunnelled.add if in_other_site else self._tunnelled.discard)(node.meta.id)
             address = site_address(node)
             if after is not None and (peer := peer_of(own, after, relay_id)) is not None:
                 put.append(peer)
@@ -133,7 +140,7 @@ class TunnelAgent:
 
     async def _apply(self, own: objects.Node) -> None:
         key = private_site_key(self._identity.key)
-        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.paths.has_cluster_view)
+        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.peer_addresses.has_cluster_view)
         began_s, problem = trio.current_time(), ""
         compare = began_s >= self._check_at_s
         try:
@@ -146,10 +153,10 @@ class TunnelAgent:
         self.problem = problem
         if compare:
             rest_s = min((trio.current_time() - began_s) / CHECK_SHARE_MAX, CHECK_S_MAX)
-            self._check_at_s = max(beat.due(CHECK_S), began_s + (0.0 if problem or self._saved is None else rest_s))
+            self._check_at_s = max(ticker.due(CHECK_S), began_s + (0.0 if problem or self._saved is None else rest_s))
 
     async def _save(self) -> None:
-        if (roster := self.paths.roster()) != self._saved:
+        if (roster := self.peer_addresses.roster()) != self._saved:
             try:
                 await trio.to_thread.run_sync(save_roster, self._identity.folder, roster)
                 self._saved = roster

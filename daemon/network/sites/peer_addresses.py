@@ -7,7 +7,7 @@ from itertools import islice
 
 from daemon.network.sites.roster import roster_of
 from daemon.node.host.view import HostView
-from net.keyed import Keyed
+from net.keyed import KeyedCollection
 from proto import objects_pb2 as objects
 from proto.paths_pb2 import SiteRoster
 from proto.process.signals import Signal
@@ -29,7 +29,7 @@ class PeerAddresses:
     def __init__(self, cluster_id: str, node_id: str, view: HostView, roster: SiteRoster | None) -> None:
         self.node_id = node_id
         self.sites: objects.Sites | None = None  # None: the cluster is not stretched
-        self.nodes = Keyed(node_key)
+        self.nodes = KeyedCollection(node_key)
         self.has_cluster_view = False  # else `nodes` are only those of the roster
         self.changed = Signal()
         self._cluster_id = cluster_id

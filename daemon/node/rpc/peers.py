@@ -20,7 +20,7 @@ KEEPALIVE_MS = 5_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
-CONNECT_FAR_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
+CONNECT_OTHER_SITE_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
 _CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
@@ -55,9 +55,9 @@ OPTIONS: list[tuple[str, int | str]] = [
 ]
 
 
-def channel_options(node_id: str, *, far: bool = False) -> list[tuple[str, int | str]]:
-    """Returns the options for a channel to a host. `far` means that it is in another site."""
-    options = dict(OPTIONS) | ({_CONNECT_OPTION: CONNECT_FAR_MS_MAX} if far else {})
+def channel_options(node_id: str, *, in_other_site: bool = False) -> list[tuple[str, int | str]]:
+    """Returns the options for a channel to a host."""
+    options = dict(OPTIONS) | ({_CONNECT_OPTION: CONNECT_OTHER_SITE_MS_MAX} if in_other_site else {})
     return [*options.items(), ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
 
@@ -88,12 +88,12 @@ class Peers:
 
     def _way(self, node_id: str, address: str, port: int) -> tuple[str, list[tuple[str, int | str]]]:
         reached = self.address_of(node_id, address)
-        return host_port_text(reached, port), channel_options(node_id, far=reached != address)
+        return host_port_text(reached, port), channel_options(node_id, in_other_site=reached != address)
 
     def reconnect_s_max(self, node_id: str, address: str) -> float:
         """Returns how long a channel can take to reach a host that is back: the back-off plus one attempt."""
-        is_far = self.address_of(node_id, address) != address
-        return (RECONNECT_BACK_OFF_MS_MAX + (CONNECT_FAR_MS_MAX if is_far else CONNECT_MS_MAX)) / 1000
+        in_other_site = self.address_of(node_id, address) != address
+        return (RECONNECT_BACK_OFF_MS_MAX + (CONNECT_OTHER_SITE_MS_MAX if in_other_site else CONNECT_MS_MAX)) / 1000
 
     def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(where, self._credentials(), options=options)

@@ -18,7 +18,7 @@ from daemon.node.identity.identity import IdentityBroken
 from daemon.operations.join.client import fetch_ca_fingerprints
 from daemon.operations.join.discovery import Finder
 from proto.control_pb2 import JoinClusterRequest
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 from spec.encodings import NotText, read_text
@@ -56,7 +56,7 @@ class AutoJoin:
             if not token:
                 self._report(problem)
                 backoff.reset()
-                await beat.sleep(POLL_INTERVAL_S)
+                await ticker.sleep(POLL_INTERVAL_S)
                 continue
             try:
                 await self._attempt(token, join)
@@ -82,7 +82,7 @@ class AutoJoin:
 
     async def _wait_for_other_token(self, token: str) -> None:
         while (await trio.to_thread.run_sync(self._token))[0] == token:
-            await beat.sleep(POLL_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S)
 
     def _token(self) -> tuple[str, str]:
         """Returns the token to try and "", or "" and the reason why there is none."""
@@ -134,4 +134,4 @@ async def announce(discovery: Discovery, node_id: str, own_address: Callable[[],
         address = own_address()
         async with discovery.announced(node_id, address, port):
             while own_address() == address:
-                await beat.sleep(beat.IDLE_INTERVAL_S)
+                await ticker.sleep(ticker.IDLE_INTERVAL_S)

@@ -25,7 +25,7 @@ from daemon.node.identity.site_key import public_site_key
 from daemon.node.ids import new_id
 from daemon.operations.join.plan import host_network
 from daemon.state import site_rules as rules
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2
 from proto import objects_pb2 as objects

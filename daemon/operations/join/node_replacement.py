@@ -9,9 +9,9 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.allocator import leases_held_by
 from daemon.state.claims import copy_on
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.workloads.commands.nodes import lose_task, without_its_route_keys
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -32,7 +32,7 @@ from spec.http.service import INGRESS_LABEL
 
 
 class HostLeases(Protocol):
-    """Allocates the leases of a new node: see daemon/state/leases.py."""
+    """Allocates the leases of a new node: see daemon/state/allocator.py."""
 
     def host_block(self, node_id: str) -> tuple[objects.Lease, str]: ...
     def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]: ...

@@ -19,8 +19,8 @@ from daemon.node.identity.own_renewal import backdated
 from daemon.node.identity.renewal_plan import has_api_name
 from daemon.node.rpc.errors import removed_refusal
 from daemon.operations.join.plan import plan_join
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
-from daemon.state.leases import LeasePool
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.process import clock

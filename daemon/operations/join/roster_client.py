@@ -21,7 +21,7 @@ from daemon.node.rpc.errors import is_removal
 from proto import objects_pb2 as objects
 from proto.formats.authorities import fingerprints
 from proto.host_pb2 import JoinRequest
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 
@@ -37,37 +37,37 @@ class RosterClient:
     def __init__(
         self,
         identity: Identity,
-        paths: PeerAddresses,
+        peer_addresses: PeerAddresses,
         sockets: Sockets,
         stored_voters: Callable[[], Iterable[objects.Node]],
         connected: Callable[[], bool],
         removed: Callable[[], None],
     ) -> None:
-        self._identity, self._paths, self._sockets = identity, paths, sockets
+        self._identity, self._peer_addresses, self._sockets = identity, peer_addresses, sockets
         self._stored_voters, self._connected, self._removed = stored_voters, connected, removed
 
     async def run(self) -> None:
         """Asks for the roster whenever the host has no session, until cancelled."""
         backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
-            while self._paths.sites is None:
-                await self._paths.changed.next.wait()
+            while self._peer_addresses.sites is None:
+                await self._peer_addresses.changed.next.wait()
             was_connected = self._connected()
-            await beat.sleep(backoff.delay)
+            await ticker.sleep(backoff.delay)
             if was_connected or self._connected():
                 backoff.reset()
                 continue
             backoff.increase()
-            self._paths.learn_missing(self._stored_voters())
+            self._peer_addresses.learn_missing(self._stored_voters())
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:
-                    for node in self._paths.voters():
+                    for node in self._peer_addresses.voters():
                         nursery.start_soon(self._ask, node, nursery.cancel_scope)
 
     async def _ask(self, node: objects.Node, others: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
-        address = node.public_address or self._paths.address_of(node.meta.id, node.address)
+        address = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
         try:
             known = fingerprints(identity.ca_pem)
             reply, _ = await ask(address, node.join_port, known, request, clock.unix_ms(), self._sockets)
@@ -77,5 +77,5 @@ class RosterClient:
             logger.debug("%s gave no roster: %s", node.meta.name, refused.message)
             return
         if reply.HasField("roster") and not self._connected():
-            self._paths.learn(reply.roster)
+            self._peer_addresses.learn(reply.roster)
             others.cancel()

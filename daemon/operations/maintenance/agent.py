@@ -21,7 +21,7 @@ from net.network import Network
 from net.probes.plan import SMALL_PACKET_BYTES
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import ticker
 from runtime.runtime import Runtime
 from spec.words import names_text
 
@@ -71,7 +71,7 @@ class MaintenanceAgent:
                     self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
             except (OSError, subprocess.SubprocessError) as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
-            await beat.sleep(POLL_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S)
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
         if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):

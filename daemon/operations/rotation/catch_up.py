@@ -20,7 +20,7 @@ from daemon.operations.rotation.agent import RotationAgent
 from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint, fingerprints
 from proto.host_pb2 import JoinGreeting, JoinRequest
 from proto.objects_pb2 import NODE_ROLE_VOTER
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.process.backoff import Backoff
 from proto.process.sockets import Sockets
 
@@ -56,7 +56,7 @@ class CatchUp:
             await trio.sleep(backoff.delay)
             if self._connected():
                 while self._connected():
-                    await beat.sleep(POLL_INTERVAL_S)
+                    await ticker.sleep(POLL_INTERVAL_S)
                 backoff.reset()
                 continue
             backoff.increase()

@@ -19,9 +19,9 @@ from daemon.node.rpc.relay import relay
 from daemon.node.rpc.service import CONTROL, Method
 from proto.contexts_pb2 import CreateContextReply, CreateContextRequest, RecordAdminRequest
 from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint
-from proto.process import beat, clock
+from proto.process import clock, ticker
 from proto.rules.levels import ACCESS_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 
 RECORD_S_MAX = 3.0
 POLL_INTERVAL_S = 10.0
@@ -61,7 +61,7 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
 
 async def record_new_admins(voter: VoterContext) -> None:
     while True:
-        await beat.sleep(POLL_INTERVAL_S)
+        await ticker.sleep(POLL_INTERVAL_S)
         with contextlib.suppress(Refused):
             for admin in new_admins.unrecorded(voter.identity):
                 await _record(voter, admin)
@@ -69,7 +69,7 @@ async def record_new_admins(voter: VoterContext) -> None:
 
 async def _record(voter: VoterContext, admin: RecordAdminRequest) -> None:
     """Records the admin through the control API as root, so that it is audited like any call. Raises Refused."""
-    if level_of(voter.store) < ACCESS_LEVEL:
+    if feature_level_of(voter.store) < ACCESS_LEVEL:
         raise Refused("some hosts run an older build", Kind.NOT_POSSIBLE)
     if (leader := voter.leader()) is None:
         raise Refused("the cluster has no leader", Kind.UNAVAILABLE)

@@ -38,7 +38,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
         if lines or step.scanned_unix_ns:
             await answer(lines, step.scanned_unix_ns)
 
-    async def beat() -> None:
+    async def keep_alive() -> None:
         while not await _within(HEARTBEAT_S, over):
             await answer([])
 
@@ -46,7 +46,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
     refused = None
     async with trio.open_nursery() as nursery:
         if not request.follow:
-            nursery.start_soon(beat)
+            nursery.start_soon(keep_alive)
         try:
             await searches.run(log, request.search, found)
         except ValueError as error:

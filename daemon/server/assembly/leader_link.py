@@ -33,7 +33,7 @@ class LeaderLink:
         datagrams: ProbeSocket,
         places: VoterDirectory,
         voter: VoterContext | None,
-        paths: PeerAddresses,
+        peer_addresses: PeerAddresses,
     ) -> None:
         self._node_id = node_id
         self._peers = peers
@@ -47,12 +47,15 @@ class LeaderLink:
             peers,
             self._open_transport,
             self._known,
-            lambda: [*places.voters(), *(Leader(e.meta.id, e.address, e.api_port) for e in paths.relay_reporters())],
+            lambda: [
+                *places.voters(),
+                *(Leader(e.meta.id, e.address, e.api_port) for e in peer_addresses.relay_reporters()),
+            ],
             self._wait_changed,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,
             lambda: agent.view.count("node") if voter is None or not voter.has_vote else 0,
-            paths.learn_relay,
+            peer_addresses.learn_relay,
         )
         self.forwarder = Forwarder(
             lambda: voter is not None and voter.leadership.current is not None,

@@ -112,7 +112,7 @@ class Parts:
     ) -> None:
         self.config, self.machine, self.identity = config, machine, identity
         self.view, self.places, self.peers, self.voter = view, places, peers, voter
-        self.tunnel, self.paths = tunnel, tunnel.paths
+        self.tunnel, self.peer_addresses = tunnel, tunnel.peer_addresses
         self.reports = reports = Reports(public_site_key(identity.key))
         self.trust = Trust(identity)
         self.metrics = Registry()
@@ -156,7 +156,7 @@ class Parts:
             config.timing.withdraw_wait_ms_max,
             self.contact,
         )
-        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.paths)
+        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.peer_addresses)
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
         self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)
 

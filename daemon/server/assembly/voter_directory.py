@@ -15,7 +15,7 @@ from daemon.node.identity.own_address import current_address
 from daemon.node.known_peers import adopt_session_peers
 from daemon.operations.join.client import known_node
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import ticker
 from proto.process.sockets import Sockets
 from raft.member import Member
 
@@ -87,6 +87,6 @@ class VoterDirectory:
                     logger.warning("the places of the other hosts cannot be saved: %s", error)
             status = member.status() if member is not None else None
             if not remembered or (status is not None and not status.quorum and status.role != "learner"):
-                await beat.sleep(REMEMBER_SOON_S)
+                await ticker.sleep(REMEMBER_SOON_S)
             else:
-                await beat.sleep(REMEMBER_INTERVAL_S if status is None or status.quorum else REMEMBER_LEARNER_S)
+                await ticker.sleep(REMEMBER_INTERVAL_S if status is None or status.quorum else REMEMBER_LEARNER_S)

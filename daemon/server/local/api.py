@@ -47,7 +47,7 @@ from proto import garbage_pb2 as garbage
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
-from proto.process import clock, side_loops
+from proto.process import background_loops, clock
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.features import level
@@ -458,7 +458,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
-        reply.PART_SIDE_LOOPS: not side_loops.failing(),
+        reply.PART_SIDE_LOOPS: not background_loops.failing(),
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]

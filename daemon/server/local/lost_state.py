@@ -20,7 +20,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
 from daemon.server.assembly.parts import Parts
 from proto.host_pb2 import RaftMember, ReadRaftRequest
-from proto.process import beat, damaged
+from proto.process import damaged, ticker
 from proto.process.grpc_trio import call
 from spec.words import names_text
 
@@ -53,7 +53,7 @@ class Repairs:
             logger.error("the state was damaged %d times: replace the disk, then restart fairwayd", REPAIRS_MAX + 1)
             await trio.sleep_forever()
         while not any(map(_leads, (await _ask_voters(parts)).values())):
-            await beat.sleep(POLL_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S)
 
     async def repair(self, parts: Parts) -> None:
         """Sets the damaged state aside and restarts. This stops `parts`, so it must not run in their nursery."""

@@ -14,8 +14,8 @@ from ipaddress import IPv4Network, ip_network
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.address_pools import RoutedNetwork, network_text
 from daemon.node.identity.network_settings import read_pool
+from daemon.state.allocator import FLOATING_PREFIX, block_count
 from daemon.state.draft import Draft
-from daemon.state.leases import FLOATING_PREFIX, block_count
 from daemon.state.level import require_level
 from proto import objects_pb2 as objects
 from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest

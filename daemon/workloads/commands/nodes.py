@@ -8,11 +8,11 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.node_names import labels_error
 from daemon.state import site_rules as rules
+from daemon.state.allocator import leases_held_by
 from daemon.state.backups import is_guarded, note_loss
 from daemon.state.claims import has_held_data, is_lost, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.state.lookup import find_node
 from daemon.state.redundancy import NOT_REDUNDANT, add_voter_advice, removal_ends_redundancy
 from daemon.state.routes import routed_services, serves_ingress

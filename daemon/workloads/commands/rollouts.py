@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.node.errors import Kind, Refused
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.images import digests_of, image_of_digest, project_file_digests, scopes_for
-from daemon.state.leases import LeasePool
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

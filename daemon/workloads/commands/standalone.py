@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.allocator import LeasePool, leases_held_by
 from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
-from daemon.state.leases import LeasePool, leases_held_by
 from daemon.state.lookup import find_node
 from daemon.state.quota import check_volumes
 from daemon.state.services import Part, external_ids, external_name

@@ -19,7 +19,7 @@ from daemon.state.images import is_on_demand, keeps_all_images
 from proto import objects_pb2 as objects
 from proto.host_pb2 import OfferedLayer
 from proto.process.grpc_trio import call
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from runtime.images.manifests import Blob, Manifest
 
 logger = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class Offers:
         own = self._context.identity.node_id
         nodes = self._context.store.table(objects.Node)
         ready = [node for node in nodes if node.state == objects.NODE_STATE_READY and node.meta.id != own]
-        if is_on_demand(level_of(self._context.store), len(nodes)):
+        if is_on_demand(feature_level_of(self._context.store), len(nodes)):
             ready = list(filter(keeps_all_images, ready))
         with contextlib.ExitStack() as stack:
             queues, scopes = [], []

@@ -10,8 +10,8 @@ from daemon.agent.network.plan import NetworkView
 from daemon.leader.distribution.host_state import HostStates
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.view import HostView
+from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.endpoints import endpoints, frontends
-from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.tasks import ended
 from net.features import HOST_NETWORK
 from proto import control_pb2 as control

@@ -22,7 +22,7 @@ from net.dns.forwarder import Upstream
 from net.dns.messages import Query
 from net.dns.upstream_health import SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX, ServerHealth
 from net.model import Counters
-from proto.process import beat
+from proto.process import ticker
 from tests.net.dns.fake_server import FIRST, SECOND, FakeServer, Reply, addresses, code, free_port, silence
 from tests.net.dns.zone import BLOG, letting_in
 
@@ -326,7 +326,7 @@ def test_the_hosts_resolv_conf_is_followed(tmp_path: Path) -> None:
             await nursery.start(upstream.run)
             await trio.testing.wait_all_tasks_blocked()
             file.write_text("nameserver 192.0.2.2\n")
-            clock.jump(2 * beat.IDLE_INTERVAL_S)
+            clock.jump(2 * ticker.IDLE_INTERVAL_S)
             while upstream.servers() != ("192.0.2.2",):
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

@@ -26,7 +26,7 @@ from net.firewall.policy_chains import (
 )
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.rules import RulesetPlan
-from net.keyed import Keyed
+from net.keyed import KeyedCollection
 from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
 from net.nftables.ruleset import Ruleset
 from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyRule, Selector
@@ -203,7 +203,7 @@ def test_one_task_more_among_thousands_is_some_elements() -> None:
     local = (LocalTask("t0", endpoints[0].address, ("A",), service_id="s0"),)
     rule = PolicyRule((Peer(Selector("default", "shop", "s1")), Peer(Selector("default", "shop"))))
     policies = (Policy("p", "p", Selector("default", service="s0"), (rule,), (rule,)),)
-    keyed = Keyed[Endpoint](ENDPOINT_KEY).updated(endpoints)
+    keyed = KeyedCollection[Endpoint](ENDPOINT_KEY).updated(endpoints)
     desired = DesiredNetwork(CONFIG, NODES[0], NODES, frontends, keyed, networks, local, policies)
     index, plan = DesiredIndex(), RulesetPlan("fwx0", "fwt*")
     plan.advance(desired, index, index.advance(desired))

@@ -317,7 +317,7 @@ def test_strangers_at_the_join_port_keep_nobody_out(make_cluster: Callable[..., 
 def test_no_account_is_created_while_a_host_runs_an_older_build(
     single: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("daemon.state.level.level_of", lambda _store: ACCESS_LEVEL - 1)
+    monkeypatch.setattr("daemon.state.level.feature_level_of", lambda _store: ACCESS_LEVEL - 1)
     for command in ("invite anna --role viewer", "token create ci --role viewer", "revoke admin"):
         assert "accounts need feature level 6" in refusal(single, "auth", *command.split())
     assert states(single) == {"admin": "active"}

@@ -112,7 +112,7 @@ def test_an_admin_is_created_beside_older_builds_and_never_on_a_worker(single: C
     assert "run the command on a voter" in single.fairway("context", "create", host=worker, ok=False).stderr
     with pytest.MonkeyPatch.context() as older:
         for module in ("daemon.server.api.admin_contexts", "daemon.access.client_renewal"):
-            older.setattr(f"{module}.level_of", lambda _store: ACCESS_LEVEL - 1)
+            older.setattr(f"{module}.feature_level_of", lambda _store: ACCESS_LEVEL - 1)
         done = single.fairway("context", "create", "mixed", "-o", "json")
         old_context(single, "old", 10)
         assert "older build" in done.stderr and works(single, "mixed") and works(single, "old")

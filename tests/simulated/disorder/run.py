@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import control_pb2 as control
-from proto.process.side_loops import innermost
+from proto.process.background_loops import innermost
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients

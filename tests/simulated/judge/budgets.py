@@ -11,7 +11,7 @@ import math
 from collections import defaultdict
 
 from daemon.state import constraints
-from daemon.state.leases import host_ports
+from daemon.state.allocator import host_ports
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, done_well, ended, has_local_data, named_volumes, serving, wanted

@@ -21,10 +21,10 @@ from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbers
 from daemon.leader.orchestration.placement.ranking import spread_keys
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
+from daemon.state.allocator import host_ports
 from daemon.state.budget import budget_status, has_budget
 from daemon.state.companions import format_shared, is_companion, owner_name, sharing_services
 from daemon.state.draft import Draft
-from daemon.state.leases import host_ports
 from daemon.state.migration import READY_MS_MAX, begin_move, is_move, is_rebalancing_enabled
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of

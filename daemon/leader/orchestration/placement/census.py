@@ -13,8 +13,8 @@ from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.leader.orchestration.placement.hosts import Hosts, Numbers, table_of
 from daemon.leader.orchestration.placement.scheduler import Related, Scheduler
 from daemon.leader.orchestration.placement.task_locations import Name, guarding, name_in_app
+from daemon.state.allocator import host_ports
 from daemon.state.draft import Draft
-from daemon.state.leases import host_ports
 from daemon.state.permissions import permissions_of
 from daemon.state.quota import NOTHING, Quotas, Use, used_by_tasks
 from daemon.state.task_spec import spec_of

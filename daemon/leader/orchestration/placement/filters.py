@@ -17,8 +17,8 @@ from daemon.leader.orchestration.placement.devices import Requests
 from daemon.leader.orchestration.placement.hosts import Flags, Hosts, Numbers
 from daemon.node.host.conditions import BLOCKING, blocking_conditions
 from daemon.state import constraints
+from daemon.state.allocator import HostPort, port_text
 from daemon.state.host_listeners import listens
-from daemon.state.leases import HostPort, port_text
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Obstacles, Refusal, pool_refusal, state_refusal
 from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Requester, refused_on, required_access
 from daemon.state.task_spec import spec_of

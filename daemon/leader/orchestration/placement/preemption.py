@@ -19,8 +19,8 @@ import numpy as np
 from daemon.leader.orchestration.placement.hosts import Flags, Numbers, table_of
 from daemon.leader.orchestration.placement.priority import Precedences
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.state.allocator import HostPort, clash
 from daemon.state.companions import is_companion
-from daemon.state.leases import HostPort, clash
 from daemon.state.services import is_global
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted

@@ -17,7 +17,7 @@ from daemon.leader.orchestration.placement.affinity import AffinityRules
 from daemon.leader.orchestration.placement.filters import Filter
 from daemon.leader.orchestration.placement.hosts import LOAD_PARTS, Flags, Hosts, Numbers
 from daemon.state import constraints
-from daemon.state.leases import HostPort
+from daemon.state.allocator import HostPort
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_spec import spec_of
 from proto import objects_pb2 as objects

@@ -39,7 +39,7 @@ from daemon.leader.orchestration.placement.task_locations import TaskLocations
 from daemon.node.errors import Refused
 from daemon.node.host.conditions import DISK
 from daemon.state import constraints
-from daemon.state.leases import HostPort, host_ports
+from daemon.state.allocator import HostPort, host_ports
 from daemon.state.pending_reasons import Obstacles, Refusal
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended, gone, resumable, wanted

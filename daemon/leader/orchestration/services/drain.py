@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from daemon.state.allocator import host_ports
 from daemon.state.budget import may_disrupt
 from daemon.state.cordons import cordons_of, is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.leases import host_ports
 from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Obstacles, hindered_by
 from daemon.state.services import is_global
 from daemon.state.task_spec import spec_of

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
 
 from daemon.state import constraints
+from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
 from daemon.state.draft import Draft
-from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.routes import serves_ingress
 from daemon.state.tasks import serving

@@ -7,8 +7,8 @@ from functools import cache
 
 from daemon.leader.orchestration.scope import AppName
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
+from daemon.state.allocator import leases_held_by
 from daemon.state.draft import Draft
-from daemon.state.leases import leases_held_by
 from daemon.state.services import external_ids, is_ordered, uses_external
 from daemon.state.task_spec import spec_of, spec_of_any
 from daemon.state.task_steps import mark_lost_tasks, stop_task

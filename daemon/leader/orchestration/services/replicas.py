@@ -45,13 +45,13 @@ from daemon.leader.orchestration.services.rollout import (
     waits_for_dependencies,
 )
 from daemon.state import tasks as restart_plan
+from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt
 from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
-from daemon.state.leases import clash, host_ports
 from daemon.state.migration import abandon_failed_move, is_move
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.services import (

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from daemon.leader.orchestration.services.secrets import missing_files
 from daemon.node.errors import Kind, Refused
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from daemon.state.network_grants import check_address_grants
 from daemon.state.ports import Changes, PortLeases, settle_vip
 from daemon.state.routes import check_routes

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from daemon.monitoring.doctor.findings.builders import error, warning
+from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.cluster_addresses import is_private
-from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.routes import serves_ingress
 from daemon.state.tenants import name_in_cluster

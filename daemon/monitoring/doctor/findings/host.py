@@ -113,7 +113,7 @@ class HostFacts:
     backup_problem: str = ""
     loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
     overload: Overload | None = None  # of the leader
-    side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same for this host's own loops
+    background_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same for this host's own loops
     in_cluster: bool = True
 
 
@@ -347,7 +347,10 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
         yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
     for problem, advice in overload_texts(facts.overload or Overload()):
         yield warning("leader", problem, advice)
-    for check, whose, loops in (("leader", "leader", facts.loops_failing), ("loops", "host", facts.side_loops_failing)):
+    for check, whose, loops in (
+        ("leader", "leader", facts.loops_failing),
+        ("loops", "host", facts.background_loops_failing),
+    ):
         for name, seconds, last in loops:
             if seconds >= LOOP_FAILING_S_MIN:
                 since = duration_text(int(seconds) * 1000)

@@ -36,7 +36,7 @@ from proto.process import clock
 from proto.process.fault_boundary import RoundFaultBoundary
 from proto.process.signals import Signal
 from proto.rules.levels import RECOVERY_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from storage.restic.process import ResticFailure
 
 POLL_S = 30.0
@@ -131,7 +131,7 @@ class BackupController:
             else:
                 await self._check_quota(subject, progress)
                 result = await self._ask_host(subject_id, run_id, progress)
-            if not (result.error or run.HasField("restore")) and level_of(self._voter.store) >= RECOVERY_LEVEL:
+            if not (result.error or run.HasField("restore")) and feature_level_of(self._voter.store) >= RECOVERY_LEVEL:
                 progress.phase = "checking the repository"
                 await self.target_maintenance.check_backup(run.target, result)
         return result

@@ -20,7 +20,7 @@ from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
 from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
 from proto.rules.levels import RECOVERY_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.volumes.backup_recipes import SUBPATH, with_commands
 from spec.volumes.backups import STOPPED
@@ -77,7 +77,7 @@ def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
 
 def job_of(store: Store, volume: Volume) -> BackupJob:
     """Returns the job for a host that has yet to accept the run, without the secrets of its target."""
-    status, current = volume.backup_status, level_of(store) >= RECOVERY_LEVEL
+    status, current = volume.backup_status, feature_level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
     if current:

@@ -31,7 +31,7 @@ from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeReque
 from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.volume_data_pb2 import VolumeTarget
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, capabilities, full_name
@@ -155,7 +155,7 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
             f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
         )
     yield from _room_warnings(volume, run)
-    if run.load and not run.staged and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL:
+    if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
     for service, hooks in hooks_of(draft.store, volume) if run.load else ():
         if hooks.HasField("load") and not service.spec.replicas and not is_global(service.spec):
@@ -305,7 +305,7 @@ def _is_staged(
     if recipe and not whole:
         words = "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
         raise Refused(words, Kind.NOT_POSSIBLE)
-    return whole and not request.in_place and level_of(draft.store) >= RECOVERY_LEVEL
+    return whole and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL
 
 
 def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:

@@ -11,8 +11,8 @@ import trio
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.errors import Refused
 from proto.data_backups_pb2 import BackupProgress, BackupResult
+from proto.process.background_loops import innermost, kind_and_place
 from proto.process.backoff import Backoff
-from proto.process.side_loops import innermost, kind_and_place
 from runtime.errors import RuntimeFailure
 from storage.errors import StorageFailure
 from storage.restic.process import ResticFailure

@@ -7,7 +7,7 @@ from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupTarget, BackupVerification
 from proto.objects_pb2 import Volume
 from proto.rules.levels import RECOVERY_LEVEL
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 
 INTERVAL_MS = 86_400_000
 REST_FACTOR = 20  # of the time that a verification took
@@ -16,7 +16,7 @@ SOON_MS = 60_000  # after a change that may fix the failures; one recheck then c
 
 
 def plan_schedules(draft: Draft) -> None:
-    for target in draft.store.table(BackupTarget) if level_of(draft.store) >= RECOVERY_LEVEL else ():
+    for target in draft.store.table(BackupTarget) if feature_level_of(draft.store) >= RECOVERY_LEVEL else ():
         if not target.verification.due_unix_ms:
             draft.edit(target).verification.due_unix_ms = draft.now_unix_ms + INTERVAL_MS
 
@@ -49,7 +49,7 @@ def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
 def plan_verified(draft: Draft, target_id: str, found: BackupVerification, took_ms: int, scheduled: bool) -> None:
     """Records the findings. Whatever has just lost its last good backup is backed up again at once."""
     stored = draft.store.get(BackupTarget, target_id)
-    if stored is None or level_of(draft.store) < RECOVERY_LEVEL:
+    if stored is None or feature_level_of(draft.store) < RECOVERY_LEVEL:
         return
     before, verification = stored.verification, draft.edit(stored).verification
     verification.CopyFrom(found)

@@ -11,7 +11,7 @@ from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, any_of
 from daemon.operations.join.expired_hosts.plan import is_due, is_gone, plan_forget, why_kept
 from proto import objects_pb2 as objects
-from proto.process import beat, clock
+from proto.process import clock, ticker
 
 logger = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ class ExpiredHostController:
         self._kept: set[str] = set()
 
     def loop(self) -> Loop:
-        return Loop("hosts that are gone", beat.IDLE_INTERVAL_S, self._work, needed=any_of(objects.Node, is_gone))
+        return Loop("hosts that are gone", ticker.IDLE_INTERVAL_S, self._work, needed=any_of(objects.Node, is_gone))
 
     async def _work(self) -> None:
         leading, store, now_s = self._voter.leading(), self._voter.store, trio.current_time()

@@ -29,9 +29,9 @@ class MembershipApi:
         voter: VoterContext | None,
         leader: Callable[[], Leader | None],
         leader_moved: Callable[[Leader], None],
-        paths: PeerAddresses,
+        peer_addresses: PeerAddresses,
     ) -> None:
-        self._paths = paths
+        self._peer_addresses = peer_addresses
         self._voter = voter
         self._leader = leader
         self._leader_moved = leader_moved
@@ -48,7 +48,7 @@ class MembershipApi:
         leader = self._leader()
         if leader is None:
             return host.FindLeaderReply()
-        relay = self._paths.sites.relay_node_id if self._paths.sites is not None else ""
+        relay = self._peer_addresses.sites.relay_node_id if self._peer_addresses.sites is not None else ""
         return host.FindLeaderReply(
             node_id=leader.node_id, address=leader.address, api_port=leader.api_port, relay_node_id=relay
         )

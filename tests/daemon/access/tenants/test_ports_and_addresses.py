@@ -6,7 +6,7 @@ import pytest
 
 from daemon.leader.orchestration.services.revisions import plan_revert
 from daemon.node.errors import Refused
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from daemon.workloads.commands.services import mark_removing
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder

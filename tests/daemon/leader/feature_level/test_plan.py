@@ -11,7 +11,7 @@ from daemon.leader.voters.plan import plan_voters
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
-from raft.cluster_level import level_of
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from tests.daemon.plans import run_plan, transaction_of
@@ -57,7 +57,7 @@ def test_the_level_that_everybody_knows(
         raising = builder.build("raise", "leader", 2)
         assert raising.feature_level == wanted  # who does not know it stops before it
         store.apply(raising, 2)
-        assert level_of(store) == wanted
+        assert feature_level_of(store) == wanted
 
 
 def test_the_level_never_falls_and_without_voters_it_stays() -> None:
@@ -76,7 +76,7 @@ def test_a_voter_that_changes_meanwhile_makes_the_plan_anew() -> None:
     node.description.feature_level = 1
     store.apply(TransactionBuilder().update(node).build("back", "test", 2), 2)
     store.apply(raising, 3)
-    assert level_of(store) == 1
+    assert feature_level_of(store) == 1
 
 
 def test_an_old_host_is_kept_out_by_name_and_gets_no_vote() -> None:

@@ -15,8 +15,8 @@ from daemon.monitoring.doctor.findings.host import HostFacts, format_drift, host
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.metrics import LABEL_SETS_MAX, Registry
+from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.draft import Draft
-from daemon.state.leases import FLOATING_PREFIX
 from net.differences import DEVICE, Difference
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftMemberView, RaftStatusReply
@@ -122,7 +122,7 @@ def test_a_host_that_is_well_has_no_findings() -> None:
         ({"blocking_firewalls": ["table ip x"], "in_cluster": False}, "INFO", "packet filters", "table ip x"),
         ({"raft_error": "the disk failed"}, "ERROR", "consensus", "the disk failed"),
         ({"loops_failing": [("encryption", 1, "x"), ("voters", 90, "no majority")]}, "ERROR", "leader", '"voters" has'),
-        ({"side_loops_failing": [("webhooks", 90, "KeyError")]}, "ERROR", "loops", 'host\'s loop "webhooks" has'),
+        ({"background_loops_failing": [("webhooks", 90, "KeyError")]}, "ERROR", "loops", 'host\'s loop "webhooks" has'),
         ({"backup_problem": "no space"}, "WARNING", "backup", "no space"),
     ],
 )

@@ -19,7 +19,7 @@ from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.node.identity.authority import cluster_of, sealed_ca_key
 from daemon.node.identity.certificates import CertificateAuthority, certificate_der, parse_peer
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.plan import plan
 from proto import objects_pb2 as objects

@@ -10,7 +10,7 @@ from daemon.leader.orchestration.services.revisions import find_revision, plan_r
 from daemon.network.ingress.listing import list_routes
 from daemon.network.ingress.route_names import RouteNames
 from daemon.node.errors import Refused
-from daemon.state.leases import LeasePool
+from daemon.state.allocator import LeasePool
 from spec.http.routes import match_text
 from spec.levels import has_new_keys
 from tests.daemon.access.tenants.shared_cluster import SharedCluster

@@ -6,8 +6,8 @@ from typing import Any
 
 from daemon.node.identity import keys, tokens
 from daemon.operations.join.plan import plan_join
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
-from daemon.state.leases import LeasePool
 from net.addresses import tunnel_mac
 from proto import host_pb2
 from proto import objects_pb2 as objects

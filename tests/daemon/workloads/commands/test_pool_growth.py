@@ -7,8 +7,8 @@ from ipaddress import IPv4Network
 import pytest
 
 from daemon.node.errors import Refused
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
-from daemon.state.leases import LeasePool
 from daemon.workloads.commands.address_pools import plan_grow_pools
 from proto import objects_pb2 as objects
 from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest

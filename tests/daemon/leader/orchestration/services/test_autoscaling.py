@@ -10,9 +10,9 @@ from daemon.leader.orchestration.services.autoscale import History
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.monitoring.events.plan import events_of
 from daemon.node.errors import Refused
+from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.endpoints import frontends
-from daemon.state.leases import LeasePool
 from daemon.workloads.commands.services import plan_scale
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

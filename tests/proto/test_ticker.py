@@ -1,10 +1,10 @@
-"""Loops on the common beat."""
+"""Loops on the shared ticker."""
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from proto.process import beat
+from proto.process import ticker
 
 
 @pytest.mark.parametrize(
@@ -13,7 +13,7 @@ from proto.process import beat
 def test_a_sleep_ends_at_a_multiple_of_its_period(now: float, period_s: float, due: float) -> None:
     async def main() -> float:
         await trio.sleep(now)
-        await beat.sleep(period_s)
+        await ticker.sleep(period_s)
         return trio.current_time()
 
     assert trio.run(main, clock=MockClock(autojump_threshold=0)) == pytest.approx(due)

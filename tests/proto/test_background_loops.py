@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from proto.process.side_loops import BACK_OFF_S_MAX, STEADY_S, failing, keep_running
+from proto.process.background_loops import BACK_OFF_S_MAX, STEADY_S, failing, keep_running
 
 
 def run(main) -> None:
@@ -33,7 +33,7 @@ def test_a_loop_that_keeps_failing_backs_off_is_known_and_recovers(caplog: pytes
             await trio.sleep(600)
             ((name, seconds, words),) = failing()
             assert (name, seconds) == ("backups", 600)
-            assert words.startswith("ValueError in test_side_loops.py, line ") and "geheim" not in words
+            assert words.startswith("ValueError in test_background_loops.py, line ") and "geheim" not in words
             broken = False
             await trio.sleep(BACK_OFF_S_MAX + STEADY_S)
             assert not failing()

@@ -7,7 +7,7 @@ import ipaddress
 import pytest
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.leases import (
+from daemon.state.allocator import (
     LeasePool,
     PortLease,
     port_of_lease,
