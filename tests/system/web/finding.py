@@ -33,3 +33,12 @@ def tab(page: Page, name: str) -> None:
 def confirm(page: Page, name: str) -> None:
     button(page.get_by_role("dialog"), name).click()
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def style_of(page: Page, selector: str, name: str) -> str:
+    """Finds and reads in one step: an element that the page has replaced in between has no style."""
+    read = """([selector, name]) => {
+        const found = document.querySelector(selector);
+        return found && getComputedStyle(found)[name];
+    }"""
+    return page.wait_for_function(read, arg=[selector, name]).json_value()

@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.web.browser import PHONE, User, signed_in
-from tests.system.web.finding import button, confirm, follow, host_row, item, row, tab
+from tests.system.web.finding import button, confirm, follow, host_row, item, row, style_of, tab
 
 pytestmark = pytest.mark.lab
 
@@ -177,7 +177,7 @@ def test_a_service_names_its_full_volume_which_is_then_grown(admin: User, cluste
     expect(problems).to_contain_text(re.compile("because cafe/data: .*What to do: .*fairway volume grow cafe/data"))
     expect(page.get_by_role("log", name="Last log lines")).to_contain_text("PANIC: no space left on device")
     expect(fact(page, "Restarts")).to_contain_text(re.compile(r"[1-9]\d* · last failed"))
-    colour = page.locator(".stderr").first.evaluate("line => getComputedStyle(line).borderLeftColor")
+    colour = style_of(page, ".stderr", "borderLeftColor")
     red, green, _blue = map(int, re.findall(r"\d+", colour))
     assert red <= green, "stderr is marked in grey"
     admin.assert_accessible()
