@@ -10,12 +10,13 @@ import pytest
 from cli.failure import EXIT_PAUSED, EXIT_ROLLED_BACK
 from daemon.state.services import gets_traffic
 from proto import objects_pb2 as objects
-from tests.simulated.health.apps import app, pinned_to, runs
+from tests.simulated.health.apps import NOWHERE, app, pinned_to, runs
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.kernel.traffic import Load
 
 pytestmark = pytest.mark.usefixtures("image")
 
+MISTYPED = {"image": "mistyped:1", "pull_policy": "never"}
 WEB = "shop/web"
 REPLICAS = 4
 COMPOSE = """
@@ -211,3 +212,38 @@ def test_the_old_version_starts_again_after_a_failed_deploy(cluster: Cluster, mi
     assert [task.generation for task in cluster.serving("site/web")] == [1]
     cluster.deploy(app("site", web=runs("sleep 9000") | pinned_to(host.name)))
     assert [task.generation for task in cluster.serving("site/web")] == [3]
+
+
+@pytest.mark.parametrize(
+    "broken",
+    [
+        MISTYPED,
+        runs("sleep 9000", expose=["80"]),
+        runs("sleep 9000", deploy={"replicas": 2, **NOWHERE}),
+        runs("exit 1", deploy={"replicas": 2, "update_config": {"failure_action": "continue"}}),
+    ],
+    ids=["no image", "never ready", "no host", "continue"],
+)
+def test_the_old_version_starts_again_while_the_new_one_cannot_take_over(cluster: Cluster, broken: dict) -> None:
+    good = runs("sleep infinity", deploy={"replicas": 2})
+    cluster.deploy(app("site", web=good))
+    cluster.deploy(app("site", web=good | broken), "--detach")
+    cluster.sleep(35)
+    for task in cluster.serving("site/web"):
+        cluster.container(task).kill(1)
+    cluster.sleep(30)
+    assert [task.generation for task in cluster.serving("site/web")] == [1, 1]
+    cluster.deploy(app("site", web=good | runs("sleep 8000")))
+    assert [task.generation for task in cluster.serving("site/web")] == [3, 3]
+
+
+def test_a_database_starts_again_after_a_deploy_of_a_mistyped_image(cluster: Cluster) -> None:
+    db = runs("sleep infinity", volumes=["data:/data"])
+    cluster.deploy(app("site", {"data": {}}, db=db))
+    cluster.deploy(app("site", {"data": {}}, db=db | MISTYPED), "--detach")
+    cluster.sleep(2)
+    cluster.container(cluster.serving("site/db")[0]).kill(1)
+    cluster.sleep(15)
+    assert [task.generation for task in cluster.serving("site/db")] == [1]
+    cluster.deploy(app("site", {"data": {}}, db=db | runs("sleep 8000")))
+    assert [task.generation for task in cluster.serving("site/db")] == [3]

@@ -85,6 +85,7 @@ from proto import objects_pb2 as objects
 
 DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
 IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
+START_MS_USUAL = 30_000  # a new task that takes longer may never get ready
 
 
 @dataclass
@@ -95,6 +96,7 @@ class Slots:
     tasks: list[objects.Task]
     wanted: dict[int, list[objects.Task]] = field(default_factory=dict)
     halted: bool = False  # a task of the newest version has failed and is not up again
+    in_doubt: bool = False  # a task of the newest version has failed, is late, or has no image yet
     failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
     stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
     gaps: set[int] = field(default_factory=set)  # slots that wait for that
@@ -116,6 +118,11 @@ class Slots:
     def stalled(self) -> bool:
         """Returns whether the update is stalled, so that an old task that ends is replaced by the old version."""
         return self.halted or self.limits.stopped or self.before_switch or self.held_back
+
+    @property
+    def needs_old(self) -> bool:
+        """Returns whether an old task that ends starts again, since the new version may be unable to take over."""
+        return self.stalled or self.in_doubt
 
     @property
     def stop_first(self) -> bool:
@@ -246,8 +253,10 @@ def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task])
             objects.TASK_STATE_FAILED,
             objects.TASK_STATE_EXITED,
         )
-        if slots.current(newest) and failed and not serving(newest) and not done_well(newest):
-            slots.halted = True
+        if slots.current(newest) and not serving(newest) and not done_well(newest):
+            late = draft.now_unix_ms - newest.meta.created_unix_ms >= START_MS_USUAL
+            slots.halted |= failed
+            slots.in_doubt |= failed or late or not slots.service.image_digest
 
 
 def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
@@ -283,11 +292,11 @@ def _inherits_from(slots: Slots, slot: int) -> str:
 
 
 def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
-    """Returns the live tasks that the newest is to replace, and retires the ended ones. While the update is stalled,
-    the last ended task of the old version gets a successor of that version, since the new one cannot take over."""
+    """Returns the live tasks that the newest is to replace, and retires the ended ones. While the old version is
+    needed, its last ended task gets a successor of that version."""
     live = [task for task in older if not ended(task)]
     over = [task for task in older if ended(task)]
-    if over and not live and slots.stalled and not slots.current(over[-1]):
+    if over and not live and slots.needs_old and not slots.current(over[-1]):
         follower = _successor_of(draft, slots, slot, over.pop())
         live = [follower]
     for task in over:
@@ -297,7 +306,7 @@ def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[obje
 
 def _successor_of(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
     """Returns the successor of an ended task, or the task itself if it is not restarted."""
-    if not slots.current(over) and not slots.at_limit and not slots.must_empty(slot):
+    if not (slots.current(over) or slots.in_doubt or slots.at_limit or slots.must_empty(slot)):
         # The new version takes over, without the restart back-off of the old one.
         stop_task(draft, over, "replaced by a newer version")
         return create_task(draft, slots.service, slot, inherits=_inherits_from(slots, slot))
@@ -353,7 +362,7 @@ def _finish_surge(
         holds = holds or _holds_devices(draft, task, newest, nodes)
         in_the_way = not assigned(newest) and (not serving(task) or holds)
         # While the new version does not work, the old one starts again after a crash or the loss of its host.
-        stands_in = not holds and task.generation < newest.generation and (slots.stalled or newest.attempt > 0)
+        stands_in = not holds and task.generation < newest.generation and slots.needs_old
         if not stands_in and (in_the_way or not assigned(task)):
             stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
         else:
@@ -515,7 +524,8 @@ def _replace(
         return
     fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _inherits_from(slots, slot))
     piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or will
-    if _stops_first(slots, old, leaves) or not assigned(old) or ended(old) or piled_up:
+    stands_in = slots.in_doubt and like is None and not slots.current(old)
+    if _stops_first(slots, old, leaves) or not (assigned(old) or stands_in) or ended(old) or piled_up:
         stop_task(draft, old, why)
         slots.wanted[slot] = [*slots.wanted[slot][:-1], fresh]
     else:
