@@ -108,6 +108,7 @@ class Alert(_message.Message):
     EXPLAINED_BY_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     RULE_FIELD_NUMBER: _builtins.int
+    SUBJECT_REMOVED_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     subject_kind: _builtins.str
     """"node", "service", "volume", "certificate", "maintenance" or "cluster" """
@@ -135,6 +136,8 @@ class Alert(_message.Message):
     """id of the alert that names the cause, such as a lost host"""
     group: _builtins.str
     """alerts with the same one belong in one message"""
+    subject_removed: _builtins.bool
+    """it was resolved because its subject is gone"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: of the rule, such as "host-down"; tenant: empty for the cluster's own alerts"""
@@ -170,10 +173,11 @@ class Alert(_message.Message):
         explained_by: _builtins.str = ...,
         group: _builtins.str = ...,
         rule: Global___AlertRule | None = ...,
+        subject_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "rule", b"rule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "rule", b"rule", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "rule", b"rule", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "subject_removed", b"subject_removed", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

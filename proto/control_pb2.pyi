@@ -1051,6 +1051,7 @@ class AppView(_message.Message):
     TASK_WANTED_COUNT_FIELD_NUMBER: _builtins.int
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     JOB_DONE_COUNT_FIELD_NUMBER: _builtins.int
+    TASK_UNREADY_COUNT_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     task_running_count: _builtins.int
     """of services that run all the time"""
@@ -1058,6 +1059,8 @@ class AppView(_message.Message):
     job_count: _builtins.int
     job_done_count: _builtins.int
     """whose last run succeeded"""
+    task_unready_count: _builtins.int
+    """of the running ones"""
     @_builtins.property
     def app(self) -> _objects_pb2.App: ...
     def __init__(
@@ -1069,10 +1072,11 @@ class AppView(_message.Message):
         task_wanted_count: _builtins.int = ...,
         job_count: _builtins.int = ...,
         job_done_count: _builtins.int = ...,
+        task_unready_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "service_count", b"service_count", "task_running_count", b"task_running_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "service_count", b"service_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

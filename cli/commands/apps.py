@@ -44,7 +44,7 @@ def ls(options: argparse.Namespace) -> int:
         lambda view: (
             view.app.meta.name,
             str(view.service_count),
-            f"{view.task_running_count}/{view.task_wanted_count}",
+            f"{view.task_running_count - view.task_unready_count}/{view.task_wanted_count}",
             f"{view.job_done_count}/{view.job_count}" if view.job_count else "-",
             str(view.app.generation),
             words.age(view.app.meta.updated_unix_ms, now),

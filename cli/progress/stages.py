@@ -94,8 +94,8 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
         case state.STATE_DONE if rollout.back_to and changed:
             mark = "going" if line.mark == "going" and not service.HasField("traffic") else "back"
             return Line(line.name, mark, f"back at revision {rollout.back_to}: {line.text}", said)
-        case state.STATE_DONE if service.HasField("traffic") or rollout.failed_slots:
-            return Line(line.name, "done", line.text, said)  # older tasks are kept, or failures let pass
+        case state.STATE_DONE if rollout.failed_slots or (service.HasField("traffic") and line.mark == "done"):
+            return Line(line.name, "done", line.text, said)  # failures are let pass, or older tasks are kept
     return line
 
 
@@ -138,7 +138,7 @@ def _service_line(
         text = f"{ready}/{wanted} {state}" + (f", {words.plural(len(old), 'older task')} still running" if old else "")
     if kept:
         text += f"; {len(kept)} more cut off, to follow on their return"
-    if ready == wanted and not old:
+    if ready == wanted and (not old or service.traffic.switched):
         return Line(service.meta.name, "done", text)
     if marks["failed"]:
         return Line(service.meta.name, "failed", text, reasons)

@@ -113,6 +113,15 @@ def test_the_operator_gets_one_message_and_the_task_stays_stopped_until_it_is_re
     )
 
 
+def test_a_silence_of_the_app_does_not_hide_the_disk_that_it_has_filled(single: Cluster, receivers: Receivers) -> None:
+    create(single, "chat")
+    deploy(single, "fill", volumes="[data:/data]")
+    single.fairway("alert", "silence", "fill", "--for", "2h")
+    Writer(single, "fill", "/data", GIB)
+    stop_of(single, "fill")
+    single.wait(lambda: any("host-1" in each for each in receivers.titles("chat")), "the disk is reported", 600)
+
+
 def test_a_stopped_task_does_not_go_on_to_another_host(make_cluster: Make) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     cluster.load_image()

@@ -117,6 +117,7 @@ def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observ
             del current[key]
             if firing:
                 alert.state, alert.resolved_unix_ms = Alert.STATE_RESOLVED, max(now_unix_ms, alert.fired_unix_ms)
+                alert.subject_removed = alert.subject_id in observed.removed
                 resolved[alert.meta.id] = alert
 
 

@@ -66,8 +66,13 @@ class HealthContext:
     @cached_property
     def away(self) -> list[str]:
         """Returns the ids of the hosts that are down or out of service."""
-        nodes = self.store.table(objects.Node)
-        return [each.meta.id for each in nodes if each.state == objects.NODE_STATE_DOWN or self._is_planned(each)]
+        return [
+            each.meta.id
+            for each in self.store.table(objects.Node)
+            if each.state == objects.NODE_STATE_DOWN
+            or each.availability == objects.AVAILABILITY_DRAINING
+            or self._is_planned(each)
+        ]
 
     def any_planned(self, node_ids: Iterable[str]) -> bool:
         """Returns whether one of these hosts is out of service on purpose, and not for too long."""

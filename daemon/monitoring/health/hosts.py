@@ -13,6 +13,7 @@ from daemon.state.cordons import OPERATORS, cordons_of
 from daemon.state.disk_use import is_disk_stopped, leaves_data
 from daemon.state.tasks import wanted
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
 from proto.disk_pb2 import DiskStop
 from spec import alerts as names
 from spec.words import names_text
@@ -83,11 +84,17 @@ def _was_filled_by_task(node: objects.Node, context: HealthContext) -> bool:
 
     That alert is not recorded as a cause of the host's, which would reveal the task's app to other tenants.
     """
+    silenced = {each.subject_id for each in context.store.table(Alert).where(_is_silenced_disk_stop)}
     return any(
         task.node_id == node.meta.id
+        and task.service_id not in silenced
         and task.status.disk_stop.reason != DiskStop.REASON_QUOTA
         and wanted(task)
         and leaves_data(task)
         and context.now_unix_ms < task.meta.updated_unix_ms + DISK_STOP_SUPPRESS_MS_MAX
         for task in context.store.table(objects.Task).where(is_disk_stopped)
     )
+
+
+def _is_silenced_disk_stop(alert: Alert) -> bool:
+    return alert.meta.name == names.DISK_OVERUSE and alert.state == Alert.STATE_FIRING and bool(alert.silenced_by)

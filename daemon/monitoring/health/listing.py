@@ -90,9 +90,9 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
         return "service", {target}
     app, _, name = target.rpartition("/")
     services = (each for each in store.table(objects.Service) if app in ("", each.app))
-    if not any(
-        {name, name.rpartition(".")[0] or name} & {each.meta.name, each.spec.container_name} for each in services
-    ):
+    stem, _, slot = name.rpartition(".")
+    spellings = {name, stem} if stem and slot.isdigit() else {name}
+    if not any(spellings & {each.meta.name, each.spec.container_name} for each in services):
         # These come first, since a search of the tasks that fails compares the name with each of them.
         for kind, find in (("app", lookup.find_app), ("node", lookup.find_node), ("volume", lookup.find_volume)):
             try:
@@ -103,7 +103,10 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
         if others := _find_others(store, target):
             return kind_name_of(others[0]), {each.meta.id for each in others}
     ids = {task.service_id for task in lookup.find_tasks(store, target)}
-    return "service", ids or {each.meta.id for each in lookup.find_services(store, target)}
+    ids = ids or {each.meta.id for each in lookup.find_services(store, target)}
+    # An app often has the name of its main service, and no other spelling selects the app.
+    of_app = (each for kind in (objects.Service, objects.Volume) for each in store.table(kind) if each.app == target)
+    return "service", ids | {each.meta.id for each in of_app}
 
 
 def _find_others(store: Store, target: str) -> list[Any]:

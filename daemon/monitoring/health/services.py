@@ -123,7 +123,7 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
         before = health.failure_before_run()
         yield (
-            problem(names.JOB_FAILED, before, excused=True)
+            problem(names.JOB_FAILED, before, excused=not health.failed_during_run())
             if before
             else Problem(names.JOB_FAILED, service, excused=True)
         )
@@ -273,8 +273,8 @@ def _is_starting(health: ServiceHealth) -> bool:
         return False
     if placed:
         return all(alive(task) and is_new(task) for task in placed)
-    if any(not wanted(task) and not ended(task) for task in health.tasks):  # its successor waits for it to stop
-        return True
+    if stopping := [task for task in health.tasks if not wanted(task) and not ended(task)]:  # their successors wait
+        return any(health.now_unix_ms - task.meta.updated_unix_ms < limit_ms for task in stopping)
     return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
 
 

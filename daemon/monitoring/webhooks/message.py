@@ -71,6 +71,7 @@ class Message:
             first, *others = self.firing or self.resolved
             words = f"[{(self.severity if self.firing else RESOLVED).upper()}] {name_of(first)}"
             words += f" and {len(others)} more" if others else ""
+            words += ", by removal" if all(each.subject_removed for each in self.alerts) else ""
         else:
             words = event_line(self.events[0]) if len(self.events) == 1 else plural(len(self.events), EVENT)
         return one_line(words, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
@@ -82,7 +83,8 @@ class Message:
         for alert in self.resolved:
             lasted_ms = alert.resolved_unix_ms - alert.since_unix_ms
             lasted = f" after {duration_text(lasted_ms // 1000 * 1000)}" if lasted_ms >= 1000 else ""
-            yield f"Resolved{lasted}: {name_of(alert)}" + (f" (was: {alert.reason})" if alert.reason else "")
+            ended = "Removed" if alert.subject_removed else "Resolved"
+            yield f"{ended}{lasted}: {name_of(alert)}" + (f" (was: {alert.reason})" if alert.reason else "")
         if names := list(dict.fromkeys(map(subject_of, self.affected))):
             more = len(names) - AFFECTED_NAMES_MAX
             yield f"Affected: {', '.join(names[:AFFECTED_NAMES_MAX])}" + (f" and {more} more" if more > 0 else "")

@@ -21,7 +21,7 @@ from daemon.state.images import image_of_digest, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of
 from daemon.state.services import is_global, is_job, volume_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, has_local_data, named_volumes, serving
+from daemon.state.tasks import alive, ended, has_local_data, named_volumes, serving, wanted
 from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
@@ -136,11 +136,22 @@ class Forecaster:
             if all(each and outlives_host(each) for each in stored) and self._place(task)[0] is Fate.RESTARTS:
                 return Fate.RESTARTS, "its volumes move with it"
             return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
+        if self._stands_in(task):
+            return (
+                Fate.STUCK,
+                f"its new version fails, so `fairway service rollback {task.app}/{task.service}` comes first",
+            )
         if task.shares_with in known:
             return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
         if temporary and has_local_data(task):
             return Fate.WAITS, "the host has its data (a writable bind mount or an anonymous volume)"
         return self._place(task)
+
+    def _stands_in(self, task: objects.Task) -> bool:
+        """Returns whether the task serves in place of a newer version that fails. Only that one could replace it."""
+        in_slot = (each for each in self._tasks.by("service", task.service_id) if each.slot == task.slot)
+        newer = (each for each in in_slot if each.generation > task.generation and wanted(each))
+        return any(not serving(each) and (each.attempt or ended(each) or not each.image_digest) for each in newer)
 
     def _place(self, task: objects.Task) -> tuple[Fate, str]:
         image = image_of_digest(self._store, scopes_for(self._store, task), task.image_digest)
@@ -172,13 +183,16 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
     for task in store.table(objects.Task).by("node", node.meta.id):
         if is_job(spec_of(task)) or is_global(spec_of(task)):
             continue
+        fate, why = forecast.fates.get(task.meta.id, (None, ""))
+        if fate is Fate.STUCK:
+            forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {why}")
         if serving(task) or _is_restarting_elsewhere(store, task, node):
             new = DrainedService(
                 service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service
             )
             entry = drained.setdefault(task.service_id, new)
             entry.slots.append(task.slot)
-            restarts = not serving(task) or forecast.fates[task.meta.id][0] is Fate.RESTARTS
+            restarts = not serving(task) or fate is Fate.RESTARTS
             entry.awaited |= restarts and isolated_tenant(store, task.meta.tenant) is None
     return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained.values())
 

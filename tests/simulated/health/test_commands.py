@@ -1,5 +1,7 @@
 """Commands show the problems that alerts report, and succeed only when their purpose is reached."""
 
+import pytest
+
 from cli.failure import EXIT_TASKS_FAILED
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.health.apps import app, pinned_to, rules, runs
@@ -157,3 +159,37 @@ def test_a_host_that_joins_is_not_down_before_its_first_report(make):
     cluster.add_host(worker=True)
     cluster.wait_steady()
     assert "not heard of" not in (events := cluster.fairway("events").stdout), events
+
+
+@pytest.mark.parametrize(
+    ("policy", "limit"),
+    [({"condition": "on-failure", "max_attempts": 3}, "`max_attempts: 3` is used up"), ({"condition": "none"}, "none")],
+)
+def test_why_says_that_a_task_gets_no_restart_and_how_to_try_again(make, policy, limit):
+    cluster = make()
+    cluster.deploy(app(api=runs("exit 1", deploy={"restart_policy": policy})), "--detach")
+    cluster.sleep(120)
+    said = cluster.fairway("why", "shop", ok=False).stdout
+    assert "api.1 gets no restart" in said and limit in said and "`fairway restart shop/api`" in said
+    before = {task.meta.id for task in cluster.tasks("shop/api")}
+    cluster.fairway("restart", "shop/api", "--detach")
+    cluster.wait(lambda: {task.meta.id for task in cluster.tasks("shop/api")} - before, "a new task")
+
+
+def test_ls_does_not_count_a_task_that_runs_and_is_not_ready(make):
+    cluster = make()
+    cluster.deploy(app(web={}, api=runs("sleep 900", expose=["80"])), "--detach")
+    cluster.sleep(5)
+    assert cluster.fairway("ls").stdout.splitlines()[1].split()[:3] == ["shop", "2", "1/2"]
+    assert cluster.json("ls")[0]["task_running_count"] == 2
+
+
+def test_a_drain_says_that_a_failed_deploy_must_be_rolled_back_first(make):
+    cluster = make(workers=1)
+    cluster.deploy(app(web=runs("sleep infinity")))
+    cluster.deploy(app(web=runs("exit 1")), ok=False)
+    host = cluster.host_of(cluster.serving("shop/web")[0])
+    assert "`fairway service rollback shop/web`" in cluster.fairway("node", "drain", host.name, "--detach").stderr
+    cluster.fairway("service", "rollback", "shop/web")
+    cluster.fairway("node", "drain", host.name)
+    assert [cluster.host_of(task) is host for task in cluster.serving("shop/web")] == [False]

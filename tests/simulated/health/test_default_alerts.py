@@ -251,3 +251,56 @@ def test_a_job_that_always_fails_is_not_healthy_while_it_runs_again(make):
     cluster.sleep(5)
     assert cluster.json("ls")[0]["state"] == "degraded"
     assert "its last finished run, 1, has failed" in cluster.fairway("why", "shop").stdout
+
+
+def test_overlapping_runs_that_all_fail(make):
+    cluster = make()
+    schedule = {"x-fairway": {"schedule": {"cron": "* * * * *", "overlap": "allow"}}}
+    job = runs("sleep 90; exit 1", deploy={"mode": "replicated-job"}, restart="no") | schedule
+    watch = Watch(cluster)
+    cluster.deploy(app(job=job), "--detach")
+    cluster.sleep(400)
+    assert watch.news == [("job-failed", "shop/job")]
+
+
+def test_the_kept_tasks_of_a_blue_green_change_do_not_hide_an_outage(make):
+    cluster = make()
+    ready = {"exec": ["test", "!", "-e", "/tmp/bad"], "interval": "1s"}
+    web = {"x-fairway": {"probes": {"ready": ready}, "rollout": {"strategy": "blue-green", "keep": "1h"}}}
+    cluster.deploy(app(web=runs("sleep infinity") | web))
+    cluster.deploy(green := app(web=runs("sleep 100; touch /tmp/bad; sleep infinity") | web))
+    assert Watch(cluster).fires("below-replicas", "shop/web").severity
+    assert cluster.json("ls")[0]["state"] == "down"
+    assert cluster.deploy(green, "--timeout", "5s", ok=False).returncode
+
+
+def test_a_global_service_whose_only_host_stays_drained(make):
+    cluster = make(workers=1)
+    agent = pinned_to("host-2")
+    agent["deploy"]["mode"] = "global"
+    cluster.deploy(app(web={}, agent=agent))
+    cluster.fairway("node", "drain", "host-2")
+    Watch(cluster).fires("below-replicas", "shop/agent")
+    assert cluster.json("show", "shop/agent")["state"] == "down"
+
+
+def test_a_task_that_takes_long_to_stop_excuses_an_outage_for_five_minutes(make):
+    cluster = make()
+    db = runs("sleep infinity", init=False, volumes=["data:/data"], stop_grace_period="1h")
+    cluster.deploy(app(volumes={"data": {}}, db=db))
+    watch = Watch(cluster)
+    cluster.deploy(app(volumes={"data": {}}, db=db | {"environment": {"NEW": 1}}), "--detach")
+    cluster.sleep(240)
+    assert not watch.news
+    cluster.sleep(240)
+    assert watch.news == [("below-replicas", "shop/db")]
+
+
+def test_a_canary_whose_metric_is_never_known(make):
+    cluster = make()
+    check = {"port": 9100, "name": "mistyped", "max": 1}
+    rollout = {"strategy": "canary", "steps": [{"tasks": 1, "wait": "10s"}], "check": check}
+    web = {"deploy": {"replicas": 2}, "x-fairway": {"rollout": rollout}}
+    cluster.deploy(app(web=web))
+    cluster.deploy(app(web=web | {"environment": {"NEW": 1}}), "--detach")
+    assert "the check of its canary has not passed" in Watch(cluster).fires("rollout-stuck", "shop/web").reason

@@ -22,7 +22,19 @@ def test_an_outage_is_sent_when_its_lost_host_is_removed(make, receivers):
     lose_the_host_of_a_service(cluster := make(workers=1))
     cluster.fairway("node", "rm", "--force", "host-2")
     cluster.sleep(20)
-    assert receivers.titles("chat")[1:] == ["[CRITICAL] below-replicas shop/db", "[RESOLVED] host-down host-2"]
+    ended = "[RESOLVED] host-down host-2, by removal"
+    assert receivers.titles("chat")[1:] == ["[CRITICAL] below-replicas shop/db", ended]
+
+
+def test_removing_a_broken_app_is_not_reported_as_a_recovery(make, receivers):
+    cluster = make()
+    cluster.deploy(app(db=pinned_to("none")), "--detach")
+    cluster.wait(lambda: receivers.titles("chat"), "the outage is sent", 300)
+    cluster.fairway("rm", "shop")
+    cluster.sleep(20)
+    assert receivers.titles("chat")[1:] == ["[RESOLVED] below-replicas shop/db, by removal"]
+    assert "\nRemoved after " in receivers.bodies["chat"][-1]["text"]
+    assert "ago (removed)" in cluster.fairway("alert", "ls", "--all").stdout
 
 
 def test_an_outage_is_sent_if_its_host_is_back_and_the_service_is_not(make, receivers):

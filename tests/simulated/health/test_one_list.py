@@ -110,3 +110,12 @@ def test_a_receiver_that_takes_no_messages_is_shown(make, receivers):
     assert all(
         "could not be sent to webhook chat" in cluster.fairway(each, ok=False).stdout for each in ("status", "why")
     )
+
+
+def test_why_reaches_objects_whose_names_resemble_that_of_a_service(make):
+    cluster = make()
+    cluster.deploy(app("gitea", gitea={}, db={"deploy": NOWHERE}), "--detach")
+    create_token(cluster, "gitea.lan", "--role", "viewer")
+    cluster.sleep(5)
+    assert "gitea/db" in cluster.fairway("why", "gitea", ok=False).stdout
+    assert cluster.json("why", "gitea.lan")["problems"] == []

@@ -10,7 +10,7 @@ from functools import cached_property
 from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.findings.jobs import why_overdue
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
-from daemon.state.services import desired_running_count, is_job
+from daemon.state.services import desired_running_count, gets_traffic, has_active_canary_check, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import (
     WINDOW_MS_DEFAULT,
@@ -19,6 +19,7 @@ from daemon.state.tasks import (
     done_well,
     end_reason,
     ended,
+    next_restart,
     ran_for_ms,
     succeeded,
     wanted,
@@ -32,6 +33,7 @@ LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent
 CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
 ROLLOUT_STALLED_MS_MAX = 900_000
 ROLLED_BACK_MS_MAX = 86_400_000  # for how long a rollback is reported, unless a deploy follows
+GIVEN_UP_ADVICE = "see `fairway logs {name}`; `fairway restart {name}` tries again"
 OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
 
 
@@ -52,7 +54,9 @@ class ServiceHealth:
         self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
         self.wanted = desired_running_count(service, tasks)
-        self.ready_tasks = [task for task in tasks if wanted(task) and task.status.ready]
+        self.ready_tasks = [
+            task for task in tasks if wanted(task) and task.status.ready and gets_traffic(service, task)
+        ]
         self.ready = len(self.ready_tasks)
         self.unready = [task for task in tasks if wanted(task) and not task.status.ready]
 
@@ -76,12 +80,25 @@ class ServiceHealth:
         why = format_list(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
         slots = {task.slot for task in self.unready}
         ran = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
+        message = f"{self.ready} of {self.wanted} tasks are ready ({why})"
+        advice = "`fairway ps {name}` and `fairway logs {name}` say more"
+        if given_up := next(filter(self._is_given_up, self.unready), None):
+            policy = spec_of(given_up).restart
+            never = policy.condition == objects.RestartPolicy.CONDITION_NONE
+            limit = "its restart policy allows none" if never else f"`max_attempts: {policy.max_attempts}` is used up"
+            message += f"; {given_up.meta.name} gets no restart, since {limit}"
+            advice = GIVEN_UP_ADVICE
         return self._trouble(
-            f"{self.ready} of {self.wanted} tasks are ready ({why})",
-            "`fairway ps {name}` and `fairway logs {name}` say more",
+            message,
+            advice,
             self.crashes[-1] if self.crashes else max(ran or self.unready, key=age_key, default=None),
             self._unready_since_unix_ms(),
         )
+
+    def _is_given_up(self, task: objects.Task) -> bool:
+        """Returns whether the task has failed, and its restart policy allows no further attempt."""
+        has_failed = ended(task) and not done_well(task) and not is_disk_stopped(task)
+        return has_failed and next_restart(task, self.now_unix_ms) is None
 
     def completion(self) -> ServiceProblem | None:
         """Reports tasks that have exited with 0 and are not started again."""
@@ -131,9 +148,10 @@ class ServiceHealth:
             return None
         last, others = looping[-1], len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
-        return self._trouble(
-            f"{who} failing: {end_reason(last)}", "`fairway ps -a {name}` and `fairway logs {name}` say more", last
-        )
+        advice = "`fairway ps -a {name}` and `fairway logs {name}` say more"
+        if wanted(last) and self._is_given_up(last):
+            advice = GIVEN_UP_ADVICE
+        return self._trouble(f"{who} failing: {end_reason(last)}", advice, last)
 
     def oom_kill(self) -> ServiceProblem | None:
         last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)
@@ -167,6 +185,12 @@ class ServiceHealth:
         if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != self.service.generation:
             return None
         return self._failure_of(last, "it is running again, and its last finished run", "")
+
+    def failed_during_run(self) -> bool:
+        """Returns whether a run has failed since the newest one began, as happens with overlapping runs."""
+        began_unix_ms = self.service.runs[-1].started_unix_ms
+        failed = (each for each in self.service.runs if each.outcome == objects.JobRun.OUTCOME_FAILED)
+        return any(each.finished_unix_ms > began_unix_ms for each in failed)
 
     def _failure_of(self, run: objects.JobRun, which: str, more_advice: str) -> ServiceProblem:
         failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
@@ -214,8 +238,10 @@ class ServiceHealth:
         advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
             return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
-        if rollout.state != objects.Rollout.STATE_GOING or (rollout.settled_unix_ms and not rollout.message):
+        if rollout.state != objects.Rollout.STATE_GOING:
             return None
+        if rollout.settled_unix_ms and not rollout.message:
+            return self._stuck_canary(advice)
         moved_unix_ms = max(
             rollout.started_unix_ms, 0, *(each.meta.created_unix_ms for each in new if not each.attempt)
         )
@@ -225,6 +251,17 @@ class ServiceHealth:
         why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
         words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
         return self._trouble(words.removesuffix(": "), advice, task, moved_unix_ms)
+
+    def _stuck_canary(self, advice: str) -> ServiceProblem | None:
+        """Reports a step whose wait is long over, and whose check does not pass."""
+        rollout, steps = self.service.rollout, self.service.spec.rollout.steps
+        if not has_active_canary_check(self.service) or rollout.check_state == objects.CHECK_STATE_GOOD:
+            return None
+        due_unix_ms = rollout.settled_unix_ms + sum(step.wait_ms for step in steps[rollout.step : rollout.step + 1])
+        if self.now_unix_ms - due_unix_ms < ROLLOUT_STALLED_MS_MAX:
+            return None
+        words = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
+        return self._trouble(f"{words}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
 
     def _trouble(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
         return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task, since_unix_ms)

@@ -75,11 +75,14 @@ class ControlApps:
         for app in sorted(store.table(objects.App), key=lambda app: app.meta.name):
             key = (app.meta.tenant, app.meta.name)
             services = store.table(objects.Service).by("app", key)
-            wanted, running = views.wanted_and_running(store.table(objects.Task).by("app", key), services)
+            tasks = store.table(objects.Task).by("app", key)
+            wanted, running = views.wanted_and_running(tasks, services)
+            _, unready = views.wanted_and_running((task for task in tasks if not task.status.ready), services)
             reply.apps.add(
                 app=app,
                 service_count=len(services),
                 task_running_count=running,
+                task_unready_count=unready,
                 task_wanted_count=wanted,
                 job_count=sum(is_job(service.spec) for service in services),
                 job_done_count=sum(last_run_succeeded(service) for service in services),
