@@ -105,8 +105,8 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
     ids = {task.service_id for task in lookup.find_tasks(store, target)}
     ids = ids or {each.meta.id for each in lookup.find_services(store, target)}
     # An app often has the name of its main service, and no other spelling selects the app.
-    of_app = (each for kind in (objects.Service, objects.Volume) for each in store.table(kind) if each.app == target)
-    return "service", ids | {each.meta.id for each in of_app}
+    ids |= {each.meta.id for each in store.table(objects.Service) if each.app == target}
+    return "service", ids | {each.meta.id for each in store.table(objects.Volume) if each.app == target}
 
 
 def _find_others(store: Store, target: str) -> list[Any]:
