@@ -72,6 +72,8 @@ JOB_OVERDUE = _declare("job-overdue", 30, 15, ignorable=True)
 ROLLED_BACK = _declare("rolled-back", 0, 0, harms=False, ignorable=True)
 TASKS_UNREACHABLE = _declare("tasks-unreachable", 120, 30, ignorable=True)
 TASKS_UNHEALTHY = _declare("tasks-unhealthy", 120, 30, ignorable=True)
+LIMIT_REACHED = _declare("limit-reached", 120, 60, harms=False, reported=True, ignorable=True)
+AUTOSCALE_FAILING = _declare("autoscale-failing", 300, 60, harms=False, ignorable=True)
 LOGS_UNSENT = _declare("logs-unsent", 120, 60, harms=False, reported=True, ignorable=True)
 LOGS_LOST = _declare("logs-lost", 0, 60, harms=False, reported=True, ignorable=True)
 

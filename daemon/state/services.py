@@ -34,6 +34,10 @@ def is_global(spec: objects.ServiceSpec) -> bool:
     return spec.kind in _GLOBAL_KINDS
 
 
+def is_scaled_to_zero(service: objects.Service) -> bool:
+    return service.spec.kind == objects.SERVICE_KIND_REPLICATED and not service.spec.replicas
+
+
 def has_own_volumes(spec: objects.ServiceSpec) -> bool:
     """Returns whether each slot has named volumes of its own."""
     return is_global(spec) or spec.HasField("stateful")

@@ -21,6 +21,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock, ticker
 from runtime.cgroups import Groups
 from runtime.inside.usage import Counters, Traffic, read_counters
+from runtime.oci.build import PIDS_DEFAULT
 
 logger = logging.getLogger(__name__)
 
@@ -157,7 +158,10 @@ class UsageCollector:
 
 def _task_sample(task: objects.Task, counters: Counters) -> TaskSample:
     limit = task.spec.resources.cpu_limit_millis / 1000
-    return TaskSample(task.meta.id, task.service_id, slot_of(task), task.status.started_unix_ms, limit, counters, None)
+    started_unix_ms, processes_max = task.status.started_unix_ms, max(task.spec.resources.pids_limit or PIDS_DEFAULT, 0)
+    return TaskSample(
+        task.meta.id, task.service_id, slot_of(task), started_unix_ms, limit, counters, None, processes_max
+    )
 
 
 def slot_of(task: objects.Task) -> Slot:

@@ -39,6 +39,7 @@ class TaskSample:
     cpu_limit_cores: float  # 0: none
     counters: Counters
     rates: Rates | None  # None in the daemon's first sample of a task that has run for a while
+    processes_max: int = 0  # 0: no limit
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from spec.words import advice_in, bytes_text
 
 FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
 USAGE_MARGIN = 0.9  # of a threshold
+PROCESSES_SHARE_MAX = 0.95  # of pids_limit
 
 RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
 
@@ -69,6 +70,8 @@ def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
         for finding in volume_findings(judged):
             yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
     for task in seen.sample.tasks:
+        if task.counters.processes >= (USAGE_MARGIN if margin else 1.0) * PROCESSES_SHARE_MAX * task.processes_max > 0:
+            yield _process_limit(task)
         for rule in seen.rules_of(task.service_id):
             if reason := seen.boundary.run(
                 task.service_id, _format_excess, task, rule, USAGE_MARGIN if margin else 1.0
@@ -81,6 +84,17 @@ def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
                     reason=f"{slot.service}.{slot.slot} uses {reason}",
                     advice=advice_in(slot.tenant, f"see `fairway stats {slot.app}/{slot.service} --since 1h`"),
                 )
+
+
+def _process_limit(task: TaskSample) -> Symptom:
+    slot, used = task.slot, f"{task.counters.processes} of the {task.processes_max} processes and threads"
+    return Symptom(
+        alert=names.LIMIT_REACHED,
+        subject_id=task.service_id,
+        task_id=task.task_id,
+        reason=f"{slot.service}.{slot.slot} has {used} that it may have",
+        advice=advice_in(slot.tenant, f"raise `pids_limit`, or find the leak: `fairway top {slot.app}/{slot.service}`"),
+    )
 
 
 def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:

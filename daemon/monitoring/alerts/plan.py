@@ -22,6 +22,7 @@ from spec.alerts import DEFAULT_ALERTS, AlertKind
 STORED_AFTER_S = 10.0  # a shorter problem is not worth a write
 RECOVERY_S_MAX = 120.0  # for so long after it is over, a cause still explains its effects, and its alert waits for them
 FLAPPING_WAIT_S_MAX = 900.0  # until the alert of a problem that keeps coming back is resolved
+TOGETHER_S_MAX = 30.0  # alerts of a group that are due within this time of each other are resolved together
 REFRESH_MS_MIN = 30_000  # between two writes of a firing alert's reason
 OPEN_MAX = 1_000  # of the cluster itself, and of all tenants together
 OPEN_OF_TENANT_MAX = 500
@@ -106,6 +107,7 @@ def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observ
     """Drops the pending alerts whose problem is over, and moves the firing ones to `resolved`."""
     recovering = {alert.explained_by for key, alert in current.items() if key not in observed.durations.gone_s}
     previous = {key_of(each): each for each in sorted(resolved.values(), key=lambda each: each.resolved_unix_ms)}
+    left_s: dict[Key, float] = {}
     for key in observed.durations.gone_s:
         if (alert := current.get(key)) is None:
             continue
@@ -113,7 +115,16 @@ def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observ
         wait_s = _resolve_wait_s(alert, previous.get(key), observed.durations) if firing else GAP_S_MAX
         if alert.meta.id in recovering:
             wait_s = max(wait_s, RECOVERY_S_MAX)
-        if observed.absent_s(key) >= wait_s or alert.subject_id in observed.removed:
+        left_s[key] = wait_s - observed.absent_s(key)
+    # An earlier message would repeat the others of its group as firing, although their problems are over.
+    ending = {
+        current[key].group for key, each in left_s.items() if 0 < each <= TOGETHER_S_MAX and should_notify(current[key])
+    }
+    for key, seconds in left_s.items():
+        alert = current[key]
+        firing = alert.state == Alert.STATE_FIRING
+        waits = firing and alert.group in ending and seconds > -TOGETHER_S_MAX
+        if (seconds <= 0 and not waits) or alert.subject_id in observed.removed:
             del current[key]
             if firing:
                 alert.state, alert.resolved_unix_ms = Alert.STATE_RESOLVED, max(now_unix_ms, alert.fired_unix_ms)

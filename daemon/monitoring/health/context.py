@@ -11,7 +11,8 @@ from daemon.monitoring.health.paths import BlockedPaths, FailingPath, failing_pa
 from daemon.node.host.conditions import CONTAINERD
 from daemon.state.cordons import cordons_of
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import Symptom
+from proto.alerts_pb2 import Alert, Symptom
+from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
@@ -53,6 +54,25 @@ class HealthContext:
     def without_runtime(self) -> set[str]:
         """Returns the ids of the ready hosts whose containerd does not answer, so that nobody watches their tasks."""
         return {each.meta.id for each in self.store.table(objects.Node).where(_lacks_runtime)}
+
+    @cached_property
+    def invalid_certificates(self) -> Mapping[str, Certificate]:
+        """Returns, by host name, the certificates that clients refuse now. One whose order is under way is left out."""
+        troubled = self.store.table(Certificate).where(_has_problem)
+        dated = ((each, each.own if each.own.problem else each) for each in troubled)
+        now = self.now_unix_ms
+        return {
+            each.meta.name: each for each, its in dated if not its.not_before_unix_ms <= now < its.not_after_unix_ms
+        }
+
+    @cached_property
+    def firing(self) -> set[tuple[str, str]]:
+        """Returns the subject's id and the name of each alert that fires."""
+        alerts = self.store.table(Alert)
+        return {(each.subject_id, each.meta.name) for each in alerts if each.state == Alert.STATE_FIRING}
+
+    def sibling(self, service: objects.Service, name: str) -> objects.Service | None:
+        return self.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
 
     def node(self, node_id: str) -> objects.Node | None:
         return self.store.get(objects.Node, node_id)
@@ -102,3 +122,7 @@ class HealthContext:
 
 def _lacks_runtime(node: objects.Node) -> bool:
     return node.state == objects.NODE_STATE_READY and any(each.kind == CONTAINERD for each in node.conditions)
+
+
+def _has_problem(certificate: Certificate) -> bool:
+    return bool(certificate.own.problem or (certificate.issuer and certificate.problem))

@@ -17,6 +17,7 @@ from daemon.monitoring.health.cluster import cluster_problems, maintenance_probl
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.hosts import host_problems
 from daemon.monitoring.health.problems import Problem, from_finding
+from daemon.monitoring.health.routes import other_backends
 from daemon.monitoring.health.services import service_problems
 from daemon.monitoring.health.volumes import volume_problems
 from proto import objects_pb2 as objects
@@ -81,6 +82,8 @@ def is_watched(subject: Any) -> bool:
     """Returns whether the subject can develop a problem without a change to itself or its tasks."""
     if isinstance(subject, objects.Service):
         has_work = subject.spec.HasField("schedule") or any(not run.outcome for run in subject.runs)
+        if subject.spec.HasField("autoscale") or other_backends(subject):
+            return True
         return has_work or has_own_addresses(subject.spec) or subject.rollout.state == objects.Rollout.STATE_GOING
     if isinstance(subject, Maintenance):
         return subject.state == Maintenance.STATE_RUNNING

@@ -11,13 +11,14 @@ from daemon.monitoring.doctor.findings.addresses import has_own_addresses, unser
 from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
+from daemon.monitoring.health.routes import backend_causes, route_problems
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.dependencies import waits_for
 from daemon.state.routes import has_routes
-from daemon.state.services import volume_of
+from daemon.state.services import is_scaled_to_zero, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from daemon.state.tenants import advice_on
@@ -29,6 +30,7 @@ from spec.words import names_text
 
 START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
 _HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # the second: it was ready before
+FIRST_LOAD_MS_MAX = 120_000  # until the autoscaler knows the load of new tasks
 DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
 
 
@@ -46,6 +48,8 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += _of_absent_hosts(health, context)
     found += _of_paths(health, context)
     found += _of_serving_tasks(health, context)
+    found += route_problems(service, context) if health.wanted else ()
+    found += _of_autoscaling(health)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
     if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
@@ -58,13 +62,9 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
     return ServiceHealth(service, context.store.table(objects.Task).by("service", service.meta.id), context.now_unix_ms)
 
 
-def _sibling(service: objects.Service, context: HealthContext, name: str) -> objects.Service | None:
-    return context.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
-
-
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
     """Yields the health of each existing service in `depends_on`."""
-    found = (_sibling(service, context, each.service) for each in service.spec.depends_on)
+    found = (context.sibling(service, each.service) for each in service.spec.depends_on)
     return (_health_of(each, context) for each in found if each is not None)
 
 
@@ -98,12 +98,11 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield problem(names.RESTART_LOOP, loop, excused=planned, causes=causes)
         causes = [*causes, (own, names.RESTART_LOOP)]
     elif health.crashes:
-        yield Problem(names.RESTART_LOOP, service, excused=True)
+        still = health.last_crash() if (own, names.RESTART_LOOP) in context.firing else None
+        yield problem(names.RESTART_LOOP, still or ServiceProblem("", ""), excused=True)
     if short := health.shortfall():
         starting = _is_starting(health)
-        if stopped := next(
-            (each for each in _dependencies(service, context) if _is_scaled_to_zero(each.service)), None
-        ):
+        if stopped := next((each for each in _dependencies(service, context) if is_scaled_to_zero(each.service)), None):
             message = f"{short.message}; it depends on {stopped.name}, which is scaled to 0"
             short = replace(short, message=message, advice=advice_on(service, f"run `fairway scale {stopped.name}=1`"))
         yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
@@ -129,8 +128,14 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         )
 
 
-def _is_scaled_to_zero(service: objects.Service) -> bool:
-    return service.spec.kind == objects.SERVICE_KIND_REPLICATED and not service.spec.replicas
+def _of_autoscaling(health: ServiceHealth) -> Iterator[Problem]:
+    service, found = health.service, health.service.autoscaling
+    is_blind = service.spec.HasField("autoscale") and found.state == found.STATE_UNKNOWN
+    if is_blind and health.ready and health.now_unix_ms - found.looked_unix_ms >= FIRST_LOAD_MS_MAX:
+        advice = advice_on(
+            service, f"compare `x-fairway.autoscale` with what the tasks offer: `fairway show {health.name}`"
+        )
+        yield Problem(names.AUTOSCALE_FAILING, service, f"it is not scaled, since {found.message}", advice)
 
 
 def _has_clients(service: objects.Service) -> bool:
@@ -159,7 +164,7 @@ def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator
 
 
 def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
-    """Reports a global service whose hosts are all away. It wants no task then, so none is missing."""
+    """Reports a global service whose hosts are all away or gone. It wants no task then, so none is missing."""
     service = health.service
     if service.spec.kind != objects.SERVICE_KIND_GLOBAL or any(map(wanted, health.tasks)):
         return
@@ -176,6 +181,12 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
             excused=context.any_planned(ids),
             causes=host_causes(ids),
         )
+    elif _has_clients(service) and all(
+        misfit(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
+    ):
+        reason = f"it has no task, since no host meets its constraints ({', '.join(service.spec.constraints)})"
+        advice = "give a host the labels that it needs, or change the service's constraints"
+        yield Problem(names.BELOW_REPLICAS, service, reason, advice, critical=True)
 
 
 def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
@@ -203,7 +214,7 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
     """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
     store, service = context.store, health.service
-    find, tasks_of = partial(_sibling, service, context), partial(store.table(objects.Task).by, "service")
+    find, tasks_of = partial(context.sibling, service), partial(store.table(objects.Task).by, "service")
     if not health.ready or not (why := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
@@ -290,7 +301,7 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
         problem = from_symptom(service, symptom, context.name_of(node_id), task=task)
         if (rule := rules.get(symptom.alert)) is not None:
             yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
-        elif symptom.alert in (names.OOM_KILL, names.LOGS_LOST, names.LOGS_UNSENT):
+        elif symptom.alert in (names.OOM_KILL, names.LIMIT_REACHED, names.LOGS_LOST, names.LOGS_UNSENT):
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
             planned, causes = _outside_causes(health, context)
@@ -299,5 +310,10 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
                 problem,
                 task=next((task for task in health.tasks if task.status.ready), None),
                 excused=planned or any(each.excused for each in down),
-                causes=[*causes, *(each.key for each in down)],
+                causes=[
+                    *causes,
+                    *backend_causes(service, context),
+                    (service.meta.id, names.LIMIT_REACHED),
+                    *(each.key for each in down),
+                ],
             )

@@ -19,6 +19,7 @@ from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.health.findings import service_findings
 from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, key_of
+from daemon.monitoring.health.routes import with_invalid_certificates
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from daemon.state.route_ca import route_authority
@@ -82,6 +83,7 @@ class HealthTracker:
             self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
         )
         due |= context.failing_paths.keys() | context.blocked_paths.service_ids()
+        due.update(with_invalid_certificates(context))
         tasks = self._store.table(objects.Task)
         due.update(task.service_id for node_id in context.without_runtime for task in tasks.by("node", node_id))
         problems: dict[Key, Problem] = {}

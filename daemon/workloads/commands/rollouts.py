@@ -44,6 +44,17 @@ def plan_steer(
     return (after, message)
 
 
+def promotion_warnings(store: Store, service: objects.Service, request: control.SteerRolloutRequest) -> list[str]:
+    """Warns if the version that is promoted has been restarted after a failure."""
+    tasks = store.table(objects.Task).by("service", service.meta.id) if request.action == Request.PROMOTE else ()
+    if not any(task.generation == service.generation and task.attempt for task in tasks):
+        return []
+    name = f"{service.app}/{service.meta.name}"
+    return [
+        f"tasks of the new version have failed: see `fairway ps -a {name}`; `fairway service rollback {name}` goes back"
+    ]
+
+
 def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
     """Checks a revision's images against the tenant's current registry limits. Images that run now are exempt."""
     new = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))

@@ -193,3 +193,14 @@ def test_a_drain_says_that_a_failed_deploy_must_be_rolled_back_first(make):
     cluster.fairway("service", "rollback", "shop/web")
     cluster.fairway("node", "drain", host.name)
     assert [cluster.host_of(task) is host for task in cluster.serving("shop/web")] == [False]
+
+
+def test_promoting_a_canary_that_has_crashed_warns(make):
+    cluster = make()
+    canary = {"deploy": {"replicas": 2}, "x-fairway": {"rollout": {"strategy": "canary", "steps": [{"tasks": 1}]}}}
+    cluster.deploy(app(web=runs("sleep infinity") | canary))
+    cluster.deploy(app(web=runs("sleep 30; exit 1") | canary), "--detach")
+    cluster.sleep(50)
+    assert (
+        "tasks of the new version have failed" in cluster.fairway("service", "promote", "shop/web", "--detach").stderr
+    )

@@ -1,5 +1,7 @@
 """What harms users, or leaves the cluster unprotected, becomes an alert without any setup."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from daemon.monitoring.doctor.findings import cluster as of_cluster
@@ -7,9 +9,12 @@ from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
 from daemon.monitoring.doctor.findings.jobs import LATE_MS_MIN, why_overdue
 from daemon.monitoring.health.findings import LISTED_CHECKS, WHY_NOT_LISTED
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
+from daemon.network.ingress.certificates import acme_client
+from daemon.node.errors import Refused
 from daemon.node.host.facts import Disk
 from proto import objects_pb2 as objects
 from tests.simulated.access.accounts import create_token, with_token
+from tests.simulated.access.examples import stop_at_the_hosts
 from tests.simulated.alerts import Watch
 from tests.simulated.health.apps import NOWHERE, app, pinned_to, rules, runs
 
@@ -304,3 +309,71 @@ def test_a_canary_whose_metric_is_never_known(make):
     cluster.deploy(app(web=web))
     cluster.deploy(app(web=web | {"environment": {"NEW": 1}}), "--detach")
     assert "the check of its canary has not passed" in Watch(cluster).fires("rollout-stuck", "shop/web").reason
+
+
+def test_a_global_server_that_no_host_matches_any_more(make):
+    cluster = make()
+    cluster.fairway("node", "label", "host-1", "role=edge")
+    edge = {"mode": "global", "placement": {"constraints": ["node.labels.role == edge"]}}
+    cluster.deploy(app(web={"ports": ["8080:8000"], "deploy": edge}))
+    cluster.fairway("node", "label", "host-1", "role-")
+    watch = Watch(cluster)
+    assert "node.labels.role" in watch.fires("below-replicas", "shop/web").reason
+    assert cluster.json("ls")[0]["state"] == "down"
+    cluster.fairway("node", "label", "host-1", "role=edge")
+    watch.all_resolve()
+
+
+def test_a_route_whose_backend_is_scaled_to_zero_fails_without_any_request(make, monkeypatch):
+    stop_at_the_hosts(monkeypatch)
+    cluster = make()
+    route = {"hosts": "shop.test", "backends": [{"service": "api", "port": 8000}]}
+    cluster.deploy(app(front={"x-fairway": {"http": {"port": 8000, "routes": [route]}}}, api={}), "--detach")
+    cluster.sleep(30)
+    cluster.fairway("scale", "shop/api=0")
+    watch = Watch(cluster)
+    assert "`fairway scale shop/api=1`" in watch.fires("route-failing", "shop/front").advice
+    assert cluster.json("show", "shop/front")["state"] == "degraded"
+    cluster.fairway("scale", "shop/api=1")
+    cluster.wait(lambda: "route-failing" not in {each.meta.name for each in watch.open}, "it is resolved", 120)
+
+
+def test_an_app_without_a_valid_certificate_is_not_healthy(make, monkeypatch):
+    stop_at_the_hosts(monkeypatch)
+    monkeypatch.setattr(acme_client, "order", Mock(side_effect=Refused("too many requests")))
+    cluster = make()
+    cluster.fairway("issuer", "create", "acme", "--directory", "https://acme.example/directory")
+    http = {"port": 8000, "routes": [{"hosts": "shop.example", "tls": "acme"}]}
+    cluster.deploy(app(web={"x-fairway": {"http": http}}), "--detach")
+    (watch := Watch(cluster)).fires("route-failing", "shop/web")
+    assert [name for name, _ in watch.news if name != "host-unhealthy"] == ["certificate-expiring"]
+    assert cluster.json("ls")[0]["state"] == "degraded" and "too many requests" in cluster.fairway("why", "shop").stdout
+
+
+def test_a_restart_loop_stays_visible_when_a_lost_task_displaces_a_crash(make):
+    cluster = make(workers=1)
+    cluster.fairway("node", "drain", "host-1")
+    cluster.deploy(app(web=runs("sleep 100; exit 1")))
+    cluster.fairway("node", "activate", "host-1")
+    Watch(cluster).fires("restart-loop", "shop/web")
+    cluster.host_of(cluster.serving("shop/web")[0]).cut_power()
+    cluster.sleep(30)
+    assert cluster.serving("shop/web") and cluster.json("show", "shop/web")["state"] == "degraded"
+
+
+def test_an_autoscaler_that_cannot_read_its_metric(make):
+    cluster = make()
+    blind = {"max": 3, "metric": {"port": 9100, "name": "requests_total", "target": 50}}
+    seeing = {"x-fairway": {"autoscale": {"max": 3, "memory": "70%"}}, "mem_limit": "64m"}
+    watch = Watch(cluster)
+    cluster.deploy(app(web={"x-fairway": {"autoscale": blind}}, api=seeing))
+    cluster.sleep(500)
+    assert watch.news == [("autoscale-failing", "shop/web")]
+
+
+def test_a_task_at_its_limit_of_processes(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(app(web=runs("sleep infinity", init=False, pids_limit=1), api={"pids_limit": 50}))
+    assert "raise `pids_limit`" in watch.fires("limit-reached", "shop/web").advice
+    assert watch.news == [("limit-reached", "shop/web")]

@@ -33,6 +33,7 @@ LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent
 CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
 ROLLOUT_STALLED_MS_MAX = 900_000
 ROLLED_BACK_MS_MAX = 86_400_000  # for how long a rollback is reported, unless a deploy follows
+FAILURE_ADVICE = "`fairway ps -a {name}` and `fairway logs {name}` say more"
 GIVEN_UP_ADVICE = "see `fairway logs {name}`; `fairway restart {name}` tries again"
 OOM_ADVICE = "raise deploy.resources.limits.memory, or find the leak: `fairway stats {name}`"
 
@@ -148,10 +149,13 @@ class ServiceHealth:
             return None
         last, others = looping[-1], len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
-        advice = "`fairway ps -a {name}` and `fairway logs {name}` say more"
-        if wanted(last) and self._is_given_up(last):
-            advice = GIVEN_UP_ADVICE
+        advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
         return self._trouble(f"{who} failing: {end_reason(last)}", advice, last)
+
+    def last_crash(self) -> ServiceProblem:
+        """Describes the last crash of a loop whose earlier ones the store has forgotten."""
+        last = self.crashes[-1]
+        return self._trouble(f"{last.meta.name} has failed again: {end_reason(last)}", FAILURE_ADVICE, last)
 
     def oom_kill(self) -> ServiceProblem | None:
         last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)
@@ -196,7 +200,7 @@ class ServiceHealth:
         failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
         return self._trouble(
             f"{which}, {run.number}, has failed ({run.message})",
-            "`fairway ps -a {name}` and `fairway logs {name}` say more" + more_advice,
+            FAILURE_ADVICE + more_advice,
             max(failed, key=age_key, default=None),
             run.finished_unix_ms,
         )
@@ -205,7 +209,7 @@ class ServiceHealth:
         if self.service.spec.job.once or not (why := why_overdue(self.service, self.tasks, self.now_unix_ms)):
             return None
         oldest = min(filter(alive, self.tasks), key=age_key, default=None)
-        advice = "`fairway ps -a {name}` and `fairway logs {name}` say more"
+        advice = FAILURE_ADVICE
         if oldest is not None and oldest.status.started_unix_ms:
             advice += "; to end a run that hangs, deploy with `x-fairway.job.deadline`"
         return self._trouble(why, advice, oldest)

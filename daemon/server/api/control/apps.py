@@ -11,7 +11,7 @@ from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
-from daemon.workloads.commands.rollouts import plan_steer
+from daemon.workloads.commands.rollouts import plan_steer, promotion_warnings
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.deploy.project_files import check_held
@@ -112,7 +112,8 @@ class ControlApps:
     async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
         def plan(draft: Draft) -> tuple[objects.Service, str, list[str]]:
             (after, message) = plan_steer(draft, lookup.find_service(draft.store, request.service), request)
-            return (after, message, service_data_warnings(draft.store, after))
+            warnings = promotion_warnings(draft.store, after, request)
+            return (after, message, [*warnings, *service_data_warnings(draft.store, after)])
 
         (service, message, warnings), revision = await call.commit_with_revision(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service

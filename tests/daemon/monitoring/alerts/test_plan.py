@@ -96,3 +96,11 @@ def test_one_tenant_leaves_room_for_others() -> None:
 def test_log_lines_are_short_and_plain() -> None:
     assert sanitize_log_line(b"\x1b[31mred\x1b[0m\x07\xff token=abc\r") == "red   token=***"
     assert len(sanitize_log_line("é ".encode() * 100_000).encode()) < 310
+
+
+def test_alerts_of_an_app_that_end_a_moment_apart_are_resolved_together() -> None:
+    leader = Leader()
+    first, second = of_service(BELOW_REPLICAS), of_service(BELOW_REPLICAS, 1)
+    assert leader.sees([first, second], 200) == leader.sees([second], 10) == [Alert.STATE_FIRING] * 2
+    states = [set(leader.sees([], 5)) for _ in range(10)]
+    assert all(len(each) == 1 for each in states) and states[-1] == {Alert.STATE_RESOLVED}

@@ -1,0 +1,54 @@
+"""Finds routes that cannot serve whatever their traffic says, for lack of a backend or a valid certificate. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Key, Problem
+from daemon.state.routes import has_routes
+from daemon.state.services import is_scaled_to_zero
+from daemon.state.tenants import advice_on
+from proto import objects_pb2 as objects
+from spec import alerts as names
+from spec.http.routes import forwards
+
+
+def other_backends(service: objects.Service) -> list[str]:
+    """Returns the names of the other services to which the service's routes send requests."""
+    backends = (each for route in service.spec.http.routes if forwards(route) for each in route.backends)
+    return sorted({each.service for each in backends if each.weight} - {service.meta.name})
+
+
+def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
+    found = filter(None, (context.sibling(service, name) for name in other_backends(service)))
+    return [(each.meta.id, name) for each in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+
+
+def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
+    """Yields the ids of the services that have a route without a valid certificate."""
+    for service in context.store.table(objects.Service).where(has_routes) if context.invalid_certificates else ():
+        if _invalid_hosts(service, context):
+            yield service.meta.id
+
+
+def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
+    """A backend that is down has an alert of its own, so only one that wants no task is reported here."""
+    for name in other_backends(service):
+        if (backend := context.sibling(service, name)) is not None and is_scaled_to_zero(backend):
+            whole = f"{service.app}/{name}"
+            advice = advice_on(service, f"run `fairway scale {whole}=1`, or take it out of the route")
+            yield Problem(names.ROUTE_FAILING, service, f"a route leads to {whole}, which is scaled to 0", advice)
+    for host in _invalid_hosts(service, context):
+        yield Problem(
+            names.ROUTE_FAILING,
+            service,
+            f"clients cannot open https://{host}, since it has no valid certificate",
+            advice_on(service, f"see `fairway why {context.invalid_certificates[host].meta.id}`"),
+            causes=[(context.invalid_certificates[host].meta.id, names.CERTIFICATE_EXPIRING)],
+        )
+
+
+def _invalid_hosts(service: objects.Service, context: HealthContext) -> list[str]:
+    secured = (host for route in service.spec.http.routes if route.HasField("tls") for host in route.hosts)
+    return sorted(context.invalid_certificates.keys() & secured)
