@@ -9,6 +9,7 @@ from daemon.agent.session.connection import Leader
 from daemon.monitoring.alerts.agent import AlertAgent
 from daemon.monitoring.alerts.controller import AlertController, alert_metrics
 from daemon.monitoring.alerts.log_watch import LogWatch
+from daemon.monitoring.alerts.port_watch import PortWatch
 from daemon.monitoring.doctor.host_metrics import HostMetrics
 from daemon.monitoring.events.gaps import fill_gaps
 from daemon.monitoring.history.agent import HistoryAgent
@@ -81,10 +82,13 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 
 def alerts(parts: Parts) -> Iterator[Feature]:
-    logs = LogWatch(parts.view, parts.runtime)
-    agent = AlertAgent(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing)
+    logs, ports = LogWatch(parts.view, parts.runtime), PortWatch(parts.view, parts.subject.network)
+    agent = AlertAgent(parts.subject, parts.reports, logs, ports, lambda: parts.proxy.traffic.failing)
     parts.usage.subscribe(agent.on_sample)
-    yield Feature(background_loops={"log patterns": logs.run, "host checks": agent.run}, followers=[logs.changed])
+    yield Feature(
+        background_loops={"log patterns": logs.run, "task ports": ports.run, "host checks": agent.run},
+        followers=[logs.changed],
+    )
     if (own := parts.voter_parts) is not None:
         voter, updates, trackers = own.context, own.image_updates, own.health
         yield Feature(

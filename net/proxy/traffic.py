@@ -17,7 +17,7 @@ from net.proxy.syntax import ANSWERED
 LOG_BYTES_MAX = 32 << 20  # of a file; one older file is kept
 SEARCHED_BYTES_MAX = 2 << 20  # at the end of the access log
 _PREFIX = "vhost.all.route."
-_STATS = "/stats?format=json&usedonly&histogram_buckets=cumulative&filter=upstream_rq_(.xx|time|total)$"
+_STATS = "/stats?format=json&usedonly&histogram_buckets=cumulative&filter=upstream_rq_(.xx|time)$"
 _SUMS = "/stats?format=prometheus&usedonly&filter=upstream_rq_time$"  # the only format that has them
 _SUM = re.compile(r"^envoy_(\w+)_upstream_rq_time_sum\{\} (\S+)\n\w+_count\{\} (\d+)$", re.MULTILINE)
 _ANSWERS = f"/stats?format=json&usedonly&type=Counters&filter=^{ANSWERED}"
@@ -32,13 +32,6 @@ class Counts:
     by_class: dict[str, int] = field(default_factory=dict)  # "2xx"
     within_ms: dict[int, int] = field(default_factory=dict)
     sum_ms: float = 0.0  # of those times
-    sent: int = 0  # to tasks, with retries and those that got no answer
-
-    @property
-    def unanswered(self) -> int:
-        """Returns how many requests got no answer, if all others failed; otherwise 0."""
-        errors = self.by_class.get("5xx", 0)
-        return max(0, self.sent - errors) if errors == sum(self.by_class.values()) else 0
 
     def since(self, was: Counts) -> Counts:
         """What has been counted after `was`; all of it if the proxy was restarted in between."""
@@ -47,7 +40,6 @@ class Counts:
         return Counts(
             {name: count - was.by_class.get(name, 0) for name, count in self.by_class.items()},
             {bound: max(0, count - was.within_ms.get(bound, 0)) for bound, count in self.within_ms.items()},
-            sent=max(0, self.sent - was.sent),
         )
 
 
@@ -60,8 +52,6 @@ def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
             counts = found.setdefault(tuple(flow.split("|")), Counts())
             if "buckets" in each:
                 counts.within_ms = {int(one["upper_bound"]): int(one["cumulative"]) for one in each["buckets"]}
-            elif what == "total":
-                counts.sent = each["value"]
             else:
                 counts.by_class[what] = each["value"]
     return found

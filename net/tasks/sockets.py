@@ -27,6 +27,7 @@ _RECEIVE_BYTES = 1 << 16
 _REQUEST = struct.Struct("=IHHII BBBBI 48x")
 _HEADER = struct.Struct("=IHHII")
 _PORT_OFFSET = _HEADER.size + 4  # behind family, state, timer and retransmits; big-endian; then the other end's port
+_QUEUE_OFFSET = _HEADER.size + 56  # idiag_rqueue
 _MAPPED = b"\0" * 10 + b"\xff\xff"  # begins IPv6 addresses that stand for IPv4 ones
 
 
@@ -67,7 +68,14 @@ class TaskSockets:
 
     def answering(self) -> set[int]:
         """Those of them that others reach: not those of a loopback address alone."""
-        return {port for port, address in self._sockets(1 << LISTEN) if not _is_loopback(address)}
+        return {port for port, address, _ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
+
+    def accept_queues(self) -> dict[int, int]:
+        """Returns, for each port that is listened on, how many connections wait until the server accepts them."""
+        queues: dict[int, int] = {}
+        for port, _, waiting in self._sockets(1 << LISTEN):
+            queues[port] = queues.get(port, 0) + waiting
+        return queues
 
     def connected(self) -> set[int]:
         """Those of them that a client is connected to; takes some milliseconds."""
@@ -80,11 +88,11 @@ class TaskSockets:
 
     def _ports(self, states: int) -> Counter[int]:
         """Local ports of sockets in these states, and how many have each."""
-        return Counter(port for port, _ in self._sockets(states))
+        return Counter(port for port, _, _ in self._sockets(states))
 
-    def _sockets(self, states: int) -> list[tuple[int, bytes]]:
-        """(port, address) of this end of sockets in these states; addresses of IPv4 have four bytes."""
-        found: list[tuple[int, bytes]] = []
+    def _sockets(self, states: int) -> list[tuple[int, bytes, int]]:
+        """Returns the local port and address, and the receive queue, of sockets in these states."""
+        found: list[tuple[int, bytes, int]] = []
         for family in (socket.AF_INET, socket.AF_INET6):
             self._sequence += 1
             request = _REQUEST.pack(
@@ -104,7 +112,7 @@ class TaskSockets:
                 pass
         return found
 
-    def _take(self, found: list[tuple[int, bytes]]) -> bool:
+    def _take(self, found: list[tuple[int, bytes, int]]) -> bool:
         """Takes in one datagram of an answer; whether it was the last."""
         data = self._diagnosis.recv(_RECEIVE_BYTES)
         offset = 0
@@ -117,7 +125,8 @@ class TaskSockets:
                     raise NetworkError("the kernel does not tell which ports are listened on: it lacks inet_diag")
                 ports = offset + _PORT_OFFSET
                 address = data[ports + 4 : ports + (8 if data[offset + _HEADER.size] == socket.AF_INET else 20)]
-                found.append((struct.unpack_from(">H", data, ports)[0], address))
+                (queue,) = struct.unpack_from("=I", data, offset + _QUEUE_OFFSET)
+                found.append((struct.unpack_from(">H", data, ports)[0], address, queue))
             offset += length + 3 & ~3
         return False
 

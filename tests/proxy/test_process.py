@@ -19,7 +19,7 @@ from daemon.node.host.conditions import PROXY_MEMORY
 from net.errors import NetworkError
 from net.proxy import memory
 from net.proxy.proxy import Proxy
-from net.proxy.traffic import read_answers, read_counts
+from net.proxy.traffic import read_answers
 from tests.proxy.lone import lone_proxy
 
 pytestmark = pytest.mark.root
@@ -76,24 +76,6 @@ def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, m
         assert "proxy.memory_bytes_max" in conditions()[0]
         own.serve({"respond": {"status": 201}}, settings=settings)
     wait(lambda: status_of(own) == 201 and not conditions(), "requests pass again")
-
-
-def test_a_route_whose_server_answers_nothing_is_failing(own, monkeypatch):
-    monkeypatch.setattr("daemon.network.ingress.traffic.SAMPLE_INTERVAL_S", 1e-6)
-    monkeypatch.setattr("daemon.network.ingress.traffic.WINDOW_S", 2.5e-6)  # three samples
-    own.serve({"name": "frozen"}, {"name": "slow", "path": "/slow"})
-    traffic = Traffic(own.settings, SimpleNamespace(conditions=lambda *_: None))
-    trio.run(traffic.sample, own.proxy.envoy)
-    own.get("/slow")
-    with contextlib.ExitStack() as stack:
-        for path in (b"/", b"/slow") * 3:
-            stack.enter_context(own.connect()).sendall(
-                b"GET %b HTTP/1.1\r\nHost: site.test\r\nX-Sleep: 9\r\n\r\n" % path
-            )
-        wait(lambda: sum(each.sent for each in read_counts(own.proxy.envoy).values()) == 7, "all are passed on")
-    for _ in range(2):
-        trio.run(traffic.sample, own.proxy.envoy)
-    assert traffic.failing == [("site/web", "frozen")]
 
 
 @pytest.mark.release(seconds=300)

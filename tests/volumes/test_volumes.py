@@ -42,6 +42,26 @@ def exported(site, volume, name, *options):
         return archive.extractfile(f"./{name}").read().decode()
 
 
+def test_a_file_system_that_has_become_read_only_is_reported(site):
+    site.app("stuck", {"data": image("ext4", "32m")})
+    host, volume_id = site.home("stuck/data"), site.volumes()["stuck/data"]["meta"]["id"]
+
+    def mounts():
+        lines = site.lab.run_in(host, ["cat", "/proc/mounts"]).stdout.splitlines()
+        return [line.split()[1] for line in lines if volume_id in line]
+
+    def problems():
+        return [each["name"] for each in site.json("why", "stuck")["problems"]]
+
+    assert not site.lab.run_in(host, ["mount", "-o", "remount,ro", mounts()[0]]).returncode
+    site.wait(lambda: problems() == ["volume-read-only"], "why names it")
+    site.fairway("scale", "stuck/s=0")
+    site.wait(lambda: not mounts(), "it is unmounted")
+    site.fairway("scale", "stuck/s=1")
+    site.wait(lambda: site.serving("stuck/s") and not problems(), "it is well again")
+    site.sh("stuck", "touch /data/written")
+
+
 def test_sizes_are_enforced_and_grow(site):
     volumes = {
         "ext4": image("ext4", "32m"),

@@ -54,6 +54,7 @@ class VolumeSample:
     used_bytes: int
     inodes: int  # 0: the file system does not count them
     free_inodes: int
+    read_only: bool = False
 
     @property
     def free_bytes(self) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import trio
 
 from daemon.agent.usage.samples import VolumeSample
@@ -20,7 +22,8 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
         if (status := await space.measure(role.driver)) is not None:
             (used, whole), meta = used_and_total_bytes(status), role.volume.meta
             names = meta.id, meta.tenant or "default", role.volume.app, meta.name
-            found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail))
+            read_only = bool(status.f_flag & os.ST_RDONLY)
+            found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail, read_only))
 
     async with trio.open_nursery() as nursery:
         for role in host.roles.values():

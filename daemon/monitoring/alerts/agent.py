@@ -15,6 +15,7 @@ from daemon.monitoring.alerts.disk_outage import DiskOutage
 from daemon.monitoring.alerts.local_symptoms import RuleInputs, symptoms_of
 from daemon.monitoring.alerts.log_shipping import shipping_symptoms
 from daemon.monitoring.alerts.log_watch import LogWatch
+from daemon.monitoring.alerts.port_watch import PortWatch
 from daemon.monitoring.doctor.findings.host import HostFacts
 from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
 from daemon.monitoring.doctor.host_check import alert_facts, table_facts
@@ -40,9 +41,10 @@ class AlertAgent:
         subject: HostContext,
         reports: Reports,
         logs: LogWatch,
+        ports: PortWatch,
         failing_routes: Callable[[], Collection[tuple[str, str]]],
     ) -> None:
-        self._subject, self._reports, self._logs = subject, reports, logs
+        self._subject, self._reports, self._logs, self._ports = subject, reports, logs, ports
         self._failing_routes = failing_routes
         self._boundary = RoundFaultBoundary("alert rules")
         self._last_symptoms: list[Symptom] = []
@@ -72,6 +74,7 @@ class AlertAgent:
             stopped = member.status().disk_full
             self._outage.note(sample.monotonic_s, stopped_for_space=stopped, has_leader=self._subject.connected())
         others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms(), *self._outage.symptoms()]
+        others += self._ports.symptoms()
         if (logs := self._subject.runtime.logs) is not None:
             others += shipping_symptoms(logs.shipping, self._subject.view)
         if sample.host_rates is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from daemon.agent.usage.samples import TaskSample, UsageSample
+from daemon.agent.usage.samples import TaskSample, UsageSample, VolumeSample
 from daemon.monitoring.doctor.findings.host import HostFacts, host_findings, volume_findings
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, Symptom
@@ -50,7 +50,7 @@ def symptoms_of(seen: RuleInputs, before: Iterable[Symptom]) -> list[Symptom]:
 
 
 def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
-    ranked = sorted(symptoms, key=lambda each: (each.severity, each.task_id))
+    ranked = sorted(symptoms, key=lambda each: (not each.near, each.severity, each.task_id))
     return {(each.subject_id, each.alert): each for each in ranked}
 
 
@@ -67,6 +67,8 @@ def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
     for volume in seen.sample.volumes:
         used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
         judged = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
+        if volume.read_only:
+            yield _read_only(volume)
         for finding in volume_findings(judged):
             yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
     for task in seen.sample.tasks:
@@ -84,6 +86,16 @@ def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
                     reason=f"{slot.service}.{slot.slot} uses {reason}",
                     advice=advice_in(slot.tenant, f"see `fairway stats {slot.app}/{slot.service} --since 1h`"),
                 )
+
+
+def _read_only(volume: VolumeSample) -> Symptom:
+    return Symptom(
+        alert=names.VOLUME_READ_ONLY,
+        subject_id=volume.volume_id,
+        severity=ALERT_SEVERITY_CRITICAL,
+        reason="its file system has become read-only, as happens after errors of the disk",
+        advice="see `dmesg` on its host; to mount it anew, scale its service to 0 for a moment",
+    )
 
 
 def _process_limit(task: TaskSample) -> Symptom:

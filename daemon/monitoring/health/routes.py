@@ -15,9 +15,10 @@ from spec.http.routes import forwards
 
 
 def other_backends(service: objects.Service) -> list[str]:
-    """Returns the names of the other services to which the service's routes send requests."""
-    backends = (each for route in service.spec.http.routes if forwards(route) for each in route.backends)
-    return sorted({each.service for each in backends if each.weight} - {service.meta.name})
+    """Returns the names of the other services to which the service's routes send requests, or turn for logins."""
+    routes = service.spec.http.routes
+    backends = {each.service for route in filter(forwards, routes) for each in route.backends if each.weight}
+    return sorted(backends.union(route.external_auth.service for route in routes) - {service.meta.name, ""})
 
 
 def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
@@ -38,7 +39,7 @@ def route_problems(service: objects.Service, context: HealthContext) -> Iterator
         if (backend := context.sibling(service, name)) is not None and is_scaled_to_zero(backend):
             whole = f"{service.app}/{name}"
             advice = advice_on(service, f"run `fairway scale {whole}=1`, or take it out of the route")
-            yield Problem(names.ROUTE_FAILING, service, f"a route leads to {whole}, which is scaled to 0", advice)
+            yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is scaled to 0", advice)
     for host in _invalid_hosts(service, context):
         yield Problem(
             names.ROUTE_FAILING,

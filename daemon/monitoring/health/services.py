@@ -256,6 +256,7 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
     for task in health.crashes[-1:]:
         for name in named_volumes(spec_of(task)):
             volume = volume_of(store, service.meta.tenant, service.app, spec_of(task), name)
+            causes += [(volume.meta.id, names.VOLUME_READ_ONLY)] if volume is not None else []
             if volume is not None and _is_full(volume, context):
                 causes.append((volume.meta.id, names.VOLUME_FILLING))
     for its in _dependencies(service, context):
@@ -301,7 +302,13 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
         problem = from_symptom(service, symptom, context.name_of(node_id), task=task)
         if (rule := rules.get(symptom.alert)) is not None:
             yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
-        elif symptom.alert in (names.OOM_KILL, names.LIMIT_REACHED, names.LOGS_LOST, names.LOGS_UNSENT):
+        elif symptom.alert in (
+            names.OOM_KILL,
+            names.PORT_FAILING,
+            names.LIMIT_REACHED,
+            names.LOGS_LOST,
+            names.LOGS_UNSENT,
+        ):
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
             planned, causes = _outside_causes(health, context)
@@ -313,7 +320,7 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
                 causes=[
                     *causes,
                     *backend_causes(service, context),
-                    (service.meta.id, names.LIMIT_REACHED),
+                    *((service.meta.id, name) for name in (names.LIMIT_REACHED, names.PORT_FAILING)),
                     *(each.key for each in down),
                 ],
             )

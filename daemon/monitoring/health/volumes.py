@@ -38,5 +38,5 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
         finding = doctor.volume_finding(volume, each)
         yield from from_finding(name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=home)
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
-        if symptom.alert == names.VOLUME_FILLING and node_id == volume.node_id:
+        if symptom.alert in (names.VOLUME_FILLING, names.VOLUME_READ_ONLY) and node_id == volume.node_id:
             yield from_symptom(volume, symptom, home, excused=context.is_down(node_id))

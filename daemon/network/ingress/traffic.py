@@ -24,7 +24,6 @@ SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
 FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
-UNANSWERED_MIN = 3  # requests in the window
 LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
@@ -71,7 +70,7 @@ class Traffic:
                 (each.service, each.route)
                 for each in self._recent()
                 if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
-            }.union(self._unanswered())
+            }
         )
         if failing != self.failing:
             self.failing = failing
@@ -99,16 +98,6 @@ class Traffic:
             routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))
         )
 
-    def _unanswered(self) -> Iterator[tuple[str, str]]:
-        """Yields the routes whose tasks have answered no request for a whole window, as a frozen server does."""
-        if len(self._samples) == self._samples.maxlen:
-            (_, first), (_, halfway), (_, last) = (self._samples[each] for each in (0, len(self._samples) // 2, -1))
-            for flow, counts in halfway.items():
-                before = first.get(flow, Counts())
-                waits_long = counts.since(before).unanswered
-                if waits_long and last.get(flow, before).since(before).unanswered >= UNANSWERED_MIN:
-                    yield flow[0], flow[1]
-
     def _recent(self) -> Iterator[RouteTraffic]:
         if len(self._samples) < 2:
             return
@@ -127,9 +116,7 @@ class Traffic:
 
 
 def failing_text(routes: list[str]) -> str:
-    return (
-        f"{FAILING_SHARE:.0%} or more of the requests to {names_text(routes, 'routes')} end with 5xx or get no answer"
-    )
+    return f"{FAILING_SHARE:.0%} or more of the requests to {names_text(routes, 'routes')} end with 5xx"
 
 
 def _read_totals(envoy: Envoy) -> Totals:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 
@@ -118,3 +119,13 @@ def test_a_process_that_is_gone_is_an_error() -> None:
     ended.wait()
     with pytest.raises(NetworkError, match=str(ended.pid)):
         trio.run(TaskSockets.of_process, ended.pid)
+
+
+def test_connections_count_until_the_server_accepts_them() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, TaskSockets.within(os.getpid()) as sockets:
+        port = server.getsockname()[1]
+        assert sockets.accept_queues()[port] == 0
+        with socket.create_connection(("127.0.0.1", port)), socket.create_connection(("127.0.0.1", port)):
+            assert sockets.accept_queues()[port] == 2
+            server.accept()[0].close()
+            assert sockets.accept_queues()[port] == 1

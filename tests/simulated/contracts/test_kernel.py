@@ -303,6 +303,7 @@ def test_listening_ports_and_clients_are_seen(task: FakeTask | RealTask, address
         task.listen(address)
         assert (sockets.listening(), sockets.answering()) == ({PORT}, set() if address else {PORT})
         assert (sockets.connected(), sockets.client_count(), task.inside.socket_count(task.pid)) == (set(), 0, 1)
+        assert sockets.accept_queues() == {PORT: 0}
         task.accept_client()
         assert (sockets.connected(), sockets.client_count()) == ({PORT}, 1)
         assert task.inside.socket_count(task.pid) > 1

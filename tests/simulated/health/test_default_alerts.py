@@ -377,3 +377,48 @@ def test_a_task_at_its_limit_of_processes(make):
     cluster.deploy(app(web=runs("sleep infinity", init=False, pids_limit=1), api={"pids_limit": 50}))
     assert "raise `pids_limit`" in watch.fires("limit-reached", "shop/web").advice
     assert watch.news == [("limit-reached", "shop/web")]
+
+
+def test_a_frozen_replica_is_named_and_a_busy_one_is_not(make):
+    cluster = make()
+    watch = Watch(cluster)
+    cluster.deploy(app(web={"ports": ["8080:8000"], "deploy": {"replicas": 2}}, api={"ports": ["8081:8000"]}))
+    frozen, busy = cluster.serving("shop/web")[1], cluster.container(cluster.serving("shop/api")[0])
+    cluster.container(frozen).unaccepted = 10
+    for waiting in (3, 9, 4) * 5:
+        busy.unaccepted = waiting
+        cluster.sleep(15)
+    busy.unaccepted = 0
+    assert watch.news == [("port-failing", "shop/web")] and watch.open[0].task_id == frozen.meta.id
+    cluster["host-1"].kill_daemon()
+    cluster.make_whole()
+    cluster.sleep(180)
+    assert len(watch.news) == 1 and cluster.json("ls")[0]["state"] == "degraded"
+    cluster.fairway("restart", "shop/web")
+    watch.all_resolve()
+
+
+def test_routes_to_a_closed_port_and_to_a_stopped_login_service(make, monkeypatch):
+    def routed(**route):
+        return {"x-fairway": {"http": {"port": 8000, "routes": [route]}}}
+
+    stop_at_the_hosts(monkeypatch)
+    cluster = make()
+    watch = Watch(cluster)
+    tcp = routed(hosts="tcp.test", port=8443, tcp="passthrough")
+    web = routed(hosts="web.test", auth={"external": {"service": "login", "port": 8000}})
+    cluster.deploy(app(tcp=tcp, web=web, login={"scale": 0}), "--detach")
+    assert watch.fires("port-failing", "shop/tcp").reason == "nothing listens on port 8443 in tcp.1"
+    assert "shop/login" in watch.fires("route-failing", "shop/web").reason
+
+
+@pytest.mark.parametrize("overlap", ["forbid", "allow"])
+def test_a_corrected_job_replaces_the_run_that_could_not_start(make, overlap):
+    cluster = make()
+    schedule = {"x-fairway": {"schedule": {"cron": "* * * * *", "overlap": overlap}}}
+    cluster.deploy(app(job=runs("true", deploy={"mode": "replicated-job", **NOWHERE}) | schedule), "--detach")
+    watch = Watch(cluster)
+    watch.fires("job-overdue")
+    cluster.deploy(app(job=runs("true", deploy={"mode": "replicated-job"}) | schedule), "--detach")
+    assert watch.all_resolve() < 40
+    assert cluster.json("ls")[0]["job_done_count"] == 1

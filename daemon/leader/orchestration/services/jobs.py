@@ -55,6 +55,8 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
     if service.spec.HasField("schedule"):
+        if service.runs and _is_superseded(draft, service, service.runs[-1]):
+            job_runs.begin_run(service, draft.now_unix_ms, service.runs[-1].moment_unix_ms)
         job_runs.begin_scheduled(service, draft.now_unix_ms, is_rehearsal(draft.store) or _is_held(draft, service))
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
@@ -72,7 +74,7 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
     for going in job_runs.going(service):
         run = Run(going, by_run.get(going.number, []), slots.clean if slots is not None else ())
-        if going.number != latest and not several:
+        if going.number != latest and (not several or _is_superseded(draft, service, going)):
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
         else:
             _plan_run(draft, service, run, nodes)
@@ -80,6 +82,14 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     job_runs.prune_runs(service)
     _forget_tasks(draft, service, planned if len(service.runs) == runs_before else None)
     _remove_when_over(draft, service)
+
+
+def _is_superseded(draft: Draft, service: objects.Service, run: objects.JobRun) -> bool:
+    """Returns whether a run of an older version still waits for its first host, which it may never get."""
+    if run.finished_unix_ms or run.succeeded or run.generation == service.generation:
+        return False
+    tasks = [task for task in draft.tasks_of(service.meta.id) if task.run == run.number]
+    return bool(tasks) and not any(task.node_id or task.attempt for task in tasks)
 
 
 def _is_held(draft: Draft, service: objects.Service) -> bool:

@@ -41,6 +41,7 @@ class Container:
         self.listening: set[int] = set()
         self.loopback_only = False
         self.connections = 0
+        self.unaccepted = 0  # connections that wait on each of its ports
         self.memory_bytes = 1 << 20
         self.active_cache_bytes = 0  # of files, in addition to `memory_bytes`
         self.oom_kills = 0  # of processes other than the first

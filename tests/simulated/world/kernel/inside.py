@@ -56,6 +56,9 @@ class Sockets:
     def answering(self) -> set[int]:
         return set() if self.container.loopback_only else self.listening()
 
+    def accept_queues(self) -> dict[int, int]:
+        return dict.fromkeys(self.container.listening, self.container.unaccepted)
+
     def connected(self) -> set[int]:
         return self.listening() if self.container.connections else set()
 

@@ -1,0 +1,109 @@
+"""Finds ready tasks that take no connections on a port that their service declares.
+
+It asks the kernel and sends nothing, so it needs no health check and works for any protocol.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import trio
+
+from daemon.node.host.view import HostView
+from net.errors import NetworkError
+from net.network import Network
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Symptom
+from proto.process import ticker
+from spec.alerts import PORT_FAILING
+from spec.http.routes import forwards
+from spec.words import advice_in, plural
+
+POLL_INTERVAL_S = 15.0
+POLLS_UNTIL_FAILING = 5  # a busy server has a queue too, but it shrinks now and then
+
+
+@dataclass(frozen=True)
+class _Trouble:
+    waiting: int | None  # connections that the server has not accepted; None: nothing listens
+    poll_count: int
+
+
+class PortWatch:
+    """Polls the listening sockets of this host's ready tasks."""
+
+    def __init__(self, view: HostView, network: Network) -> None:
+        self._view, self._network = view, network
+        self._troubles: dict[tuple[str, int], _Trouble] = {}  # by task id and port
+        self._poll_count = 0
+
+    async def run(self) -> None:
+        """Polls until cancelled."""
+        while True:
+            await ticker.sleep(POLL_INTERVAL_S)
+            ready = [each for each in self._view.tasks if each.status.ready and not each.spec.container.network_shared]
+            routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
+            watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
+            found = await trio.to_thread.run_sync(self._read, watched) if watched else {}
+            self._troubles = {key: _after(self._troubles.get(key), waiting) for key, waiting in found.items()}
+            self._poll_count += 1
+
+    def _read(self, watched: Sequence[tuple[objects.Task, set[int]]]) -> dict[tuple[str, int], int | None]:
+        found: dict[tuple[str, int], int | None] = {}
+        for task, ports in watched:
+            with contextlib.suppress(NetworkError, OSError):  # it has just ended
+                with self._network.inside.sockets_blocking(task.status.pid) as sockets:
+                    queues = sockets.accept_queues()
+                found |= {(task.meta.id, port): queues.get(port) for port in ports if queues.get(port) != 0}
+        return found
+
+    def symptoms(self) -> Iterator[Symptom]:
+        tasks = {each.meta.id: each for each in self._view.tasks if each.status.ready} if self._troubles else {}
+        for (task_id, port), trouble in self._troubles.items():
+            if (task := tasks.get(task_id)) is None:
+                continue
+            if trouble.poll_count >= POLLS_UNTIL_FAILING:
+                yield _symptom(task, port, trouble.waiting)
+            elif trouble.poll_count == self._poll_count:  # a daemon that has just started must not report all clear
+                yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
+
+
+def _after(before: _Trouble | None, waiting: int | None) -> _Trouble:
+    lasts = before is not None and (waiting or 0) >= (before.waiting or 0)
+    return _Trouble(waiting, before.poll_count + 1 if before is not None and lasts else 1)
+
+
+def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str, str], set[int]]:
+    """Returns the ports to which routes send requests, by tenant, app and service."""
+    found = defaultdict[tuple[str, str, str], set[int]](set)
+    for front in frontends:
+        for route in filter(forwards, front.http.routes):
+            weighted = [(each.service, each.port) for each in route.backends if each.weight]
+            for service, port in weighted or [(front.service, route.port)]:
+                found[front.tenant, front.app, service].add(port)
+    return found
+
+
+def _declared_ports(task: objects.Task, routed: Mapping[tuple[str, str, str], set[int]]) -> set[int]:
+    own = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port}
+    return own.union(routed.get((task.meta.tenant, task.app, task.service), ())) - {0}
+
+
+def _symptom(task: objects.Task, port: int, waiting: int | None) -> Symptom:
+    name = f"{task.app}/{task.service}"
+    if waiting is None:
+        reason = f"nothing listens on port {port} in {task.meta.name}"
+        advice = f"correct the port in the Compose file, or see `fairway logs {name}`"
+    else:
+        reason = f"{task.meta.name} does not accept the {plural(waiting, 'connection')} waiting on port {port}"
+        advice = f"it is frozen or overloaded: see `fairway top {name}`; `fairway restart {name}` replaces it"
+    return Symptom(
+        alert=PORT_FAILING,
+        subject_id=task.service_id,
+        task_id=task.meta.id,
+        reason=reason,
+        advice=advice_in(task.meta.tenant, advice),
+    )
