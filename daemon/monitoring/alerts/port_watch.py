@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import trio
 
 from daemon.node.host.view import HostView
+from daemon.state.task_spec import spec_of
 from net.errors import NetworkError
 from net.network import Network
 from proto import objects_pb2 as objects
@@ -44,7 +45,9 @@ class PortWatch:
         """Polls until cancelled."""
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
-            ready = [each for each in self._view.tasks if each.status.ready and not each.spec.container.network_shared]
+            ready = [
+                each for each in self._view.tasks if each.status.ready and not spec_of(each).container.network_shared
+            ]
             routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
             watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
             found = await trio.to_thread.run_sync(self._read, watched) if watched else {}
@@ -88,7 +91,8 @@ def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str,
 
 
 def _declared_ports(task: objects.Task, routed: Mapping[tuple[str, str, str], set[int]]) -> set[int]:
-    own = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port}
+    spec = spec_of(task)
+    own = {port.target for port in spec.ports if port.protocol == "tcp"} | {spec.http.port}
     return own.union(routed.get((task.meta.tenant, task.app, task.service), ())) - {0}
 
 
