@@ -15,6 +15,7 @@ from daemon.state.allocator import host_ports
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, done_well, ended, has_local_data, named_volumes, serving, wanted
+from daemon.workloads.commands.restart import RESTARTED
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -175,6 +176,8 @@ class Budgets:
                 record.check(Rule.ORDER, not overlaps, f"{name_of(task)} is created before the old task has stopped")
             return
         for task in decision.stopped:
+            if task.desired_message == RESTARTED:  # the operator has asked to stop this slot at once
+                continue
             if decision.is_old(task) and not decision.is_moved(task) and not _may_stop_first(task, decision):
                 problem = f"{name_of(task)} is told to stop before its replacement is ready"
                 record.check(Rule.ORDER, task not in decision.taken, problem)
