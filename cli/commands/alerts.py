@@ -114,9 +114,8 @@ def _owner(stored: Alert | Silence) -> str:
 def _state(alert: Alert) -> str:
     state = words.enum(Alert.State.DESCRIPTOR, alert.state)
     if alert.state == Alert.STATE_RESOLVED:
-        return (
-            f"{state} {words.age(alert.resolved_unix_ms, clock.unix_ms())} ago" + " (removed)" * alert.subject_removed
-        )
+        ago = words.age(alert.resolved_unix_ms, clock.unix_ms())
+        return f"{state} {ago} ago" + (" (removed)" if alert.subject_removed else "")
     return state + (" (silenced)" if alert.silenced_by else " (explained)" if alert.explained_by else "")
 
 

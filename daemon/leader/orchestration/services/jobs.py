@@ -55,9 +55,10 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
     """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
     if service.spec.HasField("schedule"):
-        if service.runs and _is_superseded(draft, service, service.runs[-1]):
+        held = is_rehearsal(draft.store) or _is_held(draft, service)
+        if service.runs and not held and _is_superseded(draft, service, service.runs[-1]):
             job_runs.begin_run(service, draft.now_unix_ms, service.runs[-1].moment_unix_ms)
-        job_runs.begin_scheduled(service, draft.now_unix_ms, is_rehearsal(draft.store) or _is_held(draft, service))
+        job_runs.begin_scheduled(service, draft.now_unix_ms, held)
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
     elif job_runs.due(service):
