@@ -38,6 +38,11 @@ def is_scaled_to_zero(service: objects.Service) -> bool:
     return service.spec.kind == objects.SERVICE_KIND_REPLICATED and not service.spec.replicas
 
 
+def declared_tcp_ports(spec: objects.ServiceSpec) -> set[int]:
+    """Returns the ports on which a task must listen to be ready."""
+    return {port.target for port in spec.ports if port.protocol == "tcp"} | {spec.http.port} - {0}
+
+
 def has_own_volumes(spec: objects.ServiceSpec) -> bool:
     """Returns whether each slot has named volumes of its own."""
     return is_global(spec) or spec.HasField("stateful")

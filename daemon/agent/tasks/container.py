@@ -29,6 +29,7 @@ from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, netwo
 from daemon.agent.tasks.templates import expand_templates
 from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
 from daemon.node.host.view import HostView
+from daemon.state.services import declared_tcp_ports
 from daemon.state.tasks import gone
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
@@ -355,7 +356,7 @@ class ContainerHost:
 
     async def _wait_listening(self, task: objects.Task, pid: int, report: Callable[[Readiness], None]) -> None:
         """Waits until every declared TCP port answers on the task's own address, so that no request is refused."""
-        wanted = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port} - {0}
+        wanted = declared_tcp_ports(task.spec)
         if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
             return
         poll_s = LISTEN_POLL_S_MIN

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import trio
 
 from daemon.node.host.view import HostView
+from daemon.state.services import declared_tcp_ports
 from daemon.state.task_spec import spec_of
 from net.errors import NetworkError
 from net.network import Network
@@ -91,8 +92,7 @@ def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str,
 
 
 def _declared_ports(task: objects.Task, routed: Mapping[tuple[str, str, str], set[int]]) -> set[int]:
-    spec = spec_of(task)
-    own = {port.target for port in spec.ports if port.protocol == "tcp"} | {spec.http.port}
+    own = declared_tcp_ports(spec_of(task))
     return own.union(routed.get((task.meta.tenant, task.app, task.service), ())) - {0}
 
 
