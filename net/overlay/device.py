@@ -16,10 +16,19 @@ from net.keyed import Follower
 from net.model import HOST_KEY, DesiredNetwork, Host
 from net.netlink import addresses, links, routes, rules, tunnels
 from net.netlink.pyroute2 import rtnl
-from net.netlink.routes import TABLE_MAIN, Route
+from net.netlink.routes import ROUTE_UNREACHABLE, TABLE_MAIN, Route
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
 from net.netlink.tunnels import Link
-from net.overlay.plan import Overlay, last_group, mtu_bytes, overlay_of, overlay_of_hosts, replacing, tunnel_differences
+from net.overlay.plan import (
+    Overlay,
+    last_group,
+    mtu_bytes,
+    overlay_of,
+    overlay_of_hosts,
+    pool_guards,
+    replacing,
+    tunnel_differences,
+)
 from net.overlay.site_plan import INTERNET_MTU_BYTES, SITE_DESTINATIONS, guard_route
 from net.overlay.site_tunnel import remove_guard_routes
 from net.overlay.wireguard_plan import is_inner_route, overhead_bytes, tunnel_source
@@ -103,10 +112,12 @@ class OverlayDevice:
         """Takes the device, and with it what leads through it, and our routes and rules away."""
         present = self._observe()
         requests = [rules.delete_rule(rule) for rule in present.rules]
-        requests += [routes.delete_route(route) for route in present.routes]
+        guards = {route for route in present.routes if route.kind == ROUTE_UNREACHABLE}
+        requests += [routes.delete_route(route) for route in present.routes - guards]
         link = self._find(self.name)
         if link is not None:
             requests.append(links.delete_link(link.number, link.name))
+        requests += [routes.delete_route(route) for route in guards]  # last: other hosts may still be sending
         self._applied = None
         for _, error in self._netlink.ask_all(requests):
             if not _harmless(error):
@@ -135,6 +146,9 @@ class OverlayDevice:
                 link = None
         if link is None:
             found.append(Difference(DEVICE, f"missing device {self.name}"))
+            # Other hosts may be sending already, and their packets would be forwarded in the clear.
+            for guard in pool_guards(self._possible(desired)):
+                self._netlink.ask(routes.new_route(guard))
             self._make(desired)
             link = self._find(self.name)
             if link is None:

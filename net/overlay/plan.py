@@ -93,8 +93,14 @@ def overlay_of(
     for family in _families(desired.config.ipv6_prefix):
         _add_local(overlay, desired, family, device)
         overlay.rules.update(_group_rules(last_group(desired), family))
-    overlay.routes |= routes_of(desired, wireguard)
+    overlay.routes |= pool_guards(desired) | routes_of(desired, wireguard)
     return overlay
+
+
+def pool_guards(desired: DesiredNetwork) -> set[Route]:
+    """The routes that keep packets for the cluster's addresses off the default route."""
+    pools = (family.block(desired.config.host_pool) for family in _families(desired.config.ipv6_prefix))
+    return {Route(TABLE_MAIN, pool, ROUTE_UNREACHABLE, "", 0, "") for pool in pools}
 
 
 def overlay_of_hosts(
@@ -130,7 +136,6 @@ def _add_local(overlay: Overlay, desired: DesiredNetwork, family: _Family, devic
     overlay.routes |= {
         Route(TABLE_MAIN, family.block(config.vip_pool), ROUTE_UNICAST, "", device, source),
         Route(TABLE_MAIN, family.block(local.block), ROUTE_UNREACHABLE, "", 0, ""),
-        Route(TABLE_MAIN, family.block(config.host_pool), ROUTE_UNREACHABLE, "", 0, ""),
     }
     # One rule lets packets without our mark skip the list of hosts.
     overlay.rules |= {
