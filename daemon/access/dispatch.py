@@ -50,7 +50,7 @@ async def _serve(
 ) -> Any:
     async with contextlib.AsyncExitStack() as stack:
         meter = await stack.enter_async_context(limits.metered(voter.store, method, caller))
-        await gate.admit(method, by_admin=not meter.budgets)
+        await gate.admit(method, meter.share)
         if method.descriptor.client_streaming:
             request = partial(_receive, meter, request)
         else:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections import Counter
 from collections.abc import Callable
 
 import grpc
@@ -13,6 +15,7 @@ from daemon.node.config.sections import TimingConfig
 from proto import control_pb2 as control
 from proto.objects_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
 from proto.rules.metadata import TOO_FAST
+from tests.simulated.access.accounts import Holder, add_account, add_tenant, grant
 from tests.simulated.site import APP, REPLICAS, WEB, deploy_site, running
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -169,3 +172,30 @@ def test_a_busy_leader_refuses_most_of_a_flood_and_the_command_line_gets_through
     answers.clear()
     single.simulation.call(flood)
     assert answers == ["done"] * 40
+
+
+def test_a_busy_leader_admits_the_few_calls_of_one_tenant_beside_the_flood_of_another(single: Cluster) -> None:
+    def member_of(tenant: str) -> Holder:
+        add_tenant(single, tenant)
+        return add_account(single, tenant, grant("viewer", tenant))
+
+    stubs, answered = {tenant: member_of(tenant).control() for tenant in ("noisy", "calm")}, Counter[str]()
+    starve(single, single.hosts[0], 60)
+    single.sleep(4)
+
+    async def ask(tenant: str, times: int) -> None:
+        for _ in range(times):
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                await stubs[tenant].ListApps(control.ListAppsRequest())
+                answered[tenant] += 1
+
+    async def calls_beside_flood() -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(32):
+                nursery.start_soon(ask, "noisy", 1_000)
+            await trio.sleep(10)
+            await ask("calm", 10)
+            nursery.cancel_scope.cancel()
+
+    single.simulation.call(calls_beside_flood)
+    assert answered["calm"] == 10 and answered["noisy"] < 200
