@@ -17,7 +17,7 @@ from proto.rules.metadata import TOO_FAST
 
 CALLS_PER_SECOND_WHILE_BUSY = 2  # of admins, and as many of all others
 BURST_S = 2.0
-LIGHT_CALLS_PER_SECOND, LIGHT_BURST_S = 1, 20.0  # of one tenant in that lane; a deploy makes about ten calls
+LIGHT_CALLS_PER_SECOND, LIGHT_BURST_S = 1, 20.0  # of one tenant in that lane
 LIGHT_TENANTS_AT_ONCE = 4  # the lane carries the calls of so many
 WAIT_S_MAX = 2.0
 REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX = 1.0, 3.0  # clients call again as soon as they are refused
