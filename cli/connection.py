@@ -25,6 +25,7 @@ from cli.printing.plain_replies import without_colours
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
+from cli.transport.interrupts import close_channel, interruptible
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2, control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
@@ -131,7 +132,7 @@ class Cluster:
 
     def close(self) -> None:
         if self._channel is not None:
-            self._channel.close()
+            close_channel(self._channel)
             self._channel = None
         if self._tunnel is not None:
             self._tunnel.close()
@@ -232,19 +233,21 @@ class Cluster:
         self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]]
     ) -> Generator[T, None, None]:
         """The replies of a streaming call; the call is cancelled when the iterator is closed."""
-        replies: Iterator[T] | None = None
         self._leave_failed_voter()
         self._open_streams += 1
         try:
-            replies = invoke(self._control(self._connect(operation)))
-            for reply in replies:
-                yield without_colours(reply) if self._for_people else reply
+            with interruptible(self._connect(operation)) as channel:
+                replies = invoke(self._control(channel))
+                try:
+                    for reply in replies:
+                        yield without_colours(reply) if self._for_people else reply
+                finally:
+                    if isinstance(replies, grpc.RpcContext):
+                        replies.cancel()
         except grpc.RpcError as error:
             raise self._explain(operation, error) from error
         finally:
             self._open_streams -= 1
-            if isinstance(replies, grpc.RpcContext):
-                replies.cancel()
 
     def reconnect(self) -> None:
         """The next call connects anew, to the next address."""
@@ -293,7 +296,8 @@ class Cluster:
             self._leave_failed_voter()
         for attempt in range(attempts):
             try:
-                reply = invoke(self._connect(operation))
+                with interruptible(self._connect(operation)) as channel:
+                    reply = invoke(channel)
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
                 failure = self._explain(operation, error)

@@ -18,6 +18,7 @@ import grpc
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from cli.system import user_id
+from cli.transport.interrupts import close_channel, interruptible
 from proto import containerd_pb2 as api
 from proto.formats.shipped_files import tar_header
 
@@ -44,7 +45,7 @@ class ContainerdImage:
         try:
             found = self._found(text, namespace)
         except BaseException:
-            self._channel.close()
+            close_channel(self._channel)
             raise
         self.name = found.name
         self._target = found.target
@@ -53,7 +54,7 @@ class ContainerdImage:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._channel.close()
+        close_channel(self._channel)
 
     def archive(self) -> Iterator[bytes]:
         """The archive's bytes, in pieces."""
@@ -123,8 +124,9 @@ class ContainerdImage:
         )
         request = api.ReadContentRequest(digest=digest)
         try:
-            for reply in method(request, metadata=self._metadata, timeout=READ_SECONDS_MAX):
-                yield reply.data
+            with interruptible(self._channel):
+                for reply in method(request, metadata=self._metadata, timeout=READ_SECONDS_MAX):
+                    yield reply.data
         except grpc.RpcError as error:
             raise self._failure(error) from error
 

@@ -119,6 +119,18 @@ def test_ctrl_c_detaches_from_a_deploy(server: ControlServer, compose: str) -> N
         child.wait()
 
 
+def test_ctrl_c_detaches_while_grpc_starts_a_stream(server: ControlServer, compose: str) -> None:
+    """gRPC makes the call and then starts the thread that reads it. Closing the channel waits for that thread."""
+    script_deploy(server)
+    program = (
+        "import signal, sys; from grpc import _channel; from cli.main import program; "
+        "_channel._run_channel_spin_thread = lambda _: signal.raise_signal(signal.SIGINT); sys.exit(program())"
+    )
+    command = [sys.executable, "-c", program, "deploy", compose, "--pull", "never"]  # a pull is a stream too
+    ended = subprocess.run(command, capture_output=True, timeout=30)
+    assert (ended.returncode, b"The deploy continues" in ended.stderr) == (130, True)
+
+
 def test_deploy_detached_returns_at_once(server: ControlServer, fairway: Fairway, compose: str) -> None:
     script_deploy(server)
     ended = fairway("deploy", "--detach", compose)

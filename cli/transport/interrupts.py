@@ -1,0 +1,30 @@
+"""Keeps Ctrl-C from making a command hang in gRPC.
+
+An interrupt can leave a call half made: no thread reads it, or its lock stays held. Closing or freeing that channel
+would wait for the call forever. So the channel stays open until the process ends, in `cli.main.program`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import grpc
+
+_INTERRUPTED: set[grpc.Channel] = set()
+
+
+@contextlib.contextmanager
+def interruptible(channel: grpc.Channel) -> Iterator[grpc.Channel]:
+    """Use it around calls on the channel."""
+    try:
+        yield channel
+    except KeyboardInterrupt:
+        _INTERRUPTED.add(channel)
+        raise
+
+
+def close_channel(channel: grpc.Channel) -> None:
+    """Closes the channel, unless a call on it was interrupted."""
+    if channel not in _INTERRUPTED:
+        channel.close()
