@@ -24,8 +24,8 @@ RUNS = 5
 SECONDS_MAX = 1.0
 KILOBYTES_MAX = 300
 LATE_MS = 500  # what arrives this long after the page is shown still counts
-# When a problem of a service is on the screen, by the page's own clock.
-SHOWN = "() => document.body.innerText.includes('9 of 10 ready') && performance.now()"
+# When the counts and the first problems are on the screen, by the page's own clock.
+SHOWN = "() => /19,900 of 20,000[^]*Host down/.test(document.body.innerText) && performance.now()"
 
 
 def measure() -> Report:

@@ -141,7 +141,7 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
     status = SimpleNamespace(leader_id=id_of("host 1"), term=1, voters=[id_of("host 1")])
     member = SimpleNamespace(store=store, status=lambda: status, read_barrier=nothing)
     absent: Any = None
-    leading: Any = SimpleNamespace(current=True)
+    leading: Any = SimpleNamespace(current=SimpleNamespace(is_busy=lambda: False))
     voter = VoterContext(absent, absent, cast(Any, member), leading, absent, lambda: leading)
     real = [
         ControlSummaries(Tallies(store), HealthTracker(voter).current, archive, audit),
