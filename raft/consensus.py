@@ -74,6 +74,7 @@ class Consensus:
         self._rehearsal: set[str] | None = None  # who would vote for it, while it asks
         self._rehearsal_won = False
         self._campaign_handed_over = False
+        self._retry_seconds = float("inf")  # until it asks again, in an election that a broken connection began
         self._led_term = 0
         self._beat_at = now  # of the last heartbeat
         self._round_received = 0
@@ -176,6 +177,7 @@ class Consensus:
             self.algorithm.step_down(verdict.newer_term)
         if verdict.from_leader:
             self.leader_heard_at, self._rehearsal, self._rehearsal_won = now, None, False
+            self._retry_seconds = float("inf")
         if verdict.reply_accepted and isinstance(message, AppendReply | SnapshotReply):
             self._note_log(sender, message.log_id)
         if verdict.deliver is not None:
@@ -201,16 +203,20 @@ class Consensus:
     def tick(self, now: float) -> None:
         """Timers: elections, heartbeats, commits; sends what members lack."""
         self._now = now
-        if self._rehearsal_won and not self.leads:
+        asks = not self.leads and (self._rehearsal_won or self.algorithm.election_at() <= now)
+        if asks and self._rehearsal_won:
             self.algorithm.campaign()
-        elif not self.leads and self.algorithm.election_at() <= now:
+        elif asks:
             self._election_due(now)
         self._rehearsal_won = False
         if self.leads or self.algorithm.election_at() < now:  # else there is nothing for it
             with ambient(now, self._random):
                 self.algorithm.doTick(0)
+        if asks:
+            self.algorithm.hasten_election(now + self._retry_seconds)
         self._refresh_members()
         if self.leads:
+            self._retry_seconds = float("inf")
             self.send_new(now)
         else:
             self._notice_at = None
@@ -270,12 +276,18 @@ class Consensus:
             return float("inf")
         return self.leader_heard_at + HUNG_UP_HEARTBEATS * self._settings.heartbeat_ms / 1000
 
+    def _place(self) -> int:
+        """Voters ask a heartbeat apart, in the order of their ids, so that they rarely split the vote."""
+        return sum(one <= self._me for one in self._voters - self._hung_up)
+
     def _hasten_election(self) -> None:
-        """Voters ask a heartbeat apart, in the order of their ids, so that they do not split the vote."""
-        place = sum(one <= self._me for one in self._voters - self._hung_up)
-        self.algorithm.hasten_election(self._leader_gone_at() + place * self._settings.heartbeat_ms / 1000)
+        self.algorithm.hasten_election(self._leader_gone_at() + self._place() * self._settings.heartbeat_ms / 1000)
 
     def _election_due(self, now: float) -> None:
+        if self._leader_gone_at() <= now:
+            self._retry_seconds = (HUNG_UP_HEARTBEATS + self._place()) * self._settings.heartbeat_ms / 1000
+        else:
+            self._retry_seconds *= 2  # the usual timeout soon comes first
         with ambient(now, self._random):
             self.algorithm.postpone_election(now)
         self.algorithm.forget_leader()
